@@ -178,6 +178,23 @@ static void a_write_gets_its_reply(enum fault fault, const example *it)
     end();
 }
 
+static void a_slow_leader_does_not_use_up_the_time_for_the_failover(void)
+{
+    begin();
+    const uint32_t ticks = c.nodes[SENDER].engine->waits.timeouts.forward_ms * 3 / 4 / 100;
+    entries_left[OLD] = 0;
+    c.cut[OLD][SENDER] = c.cut[NEW][OLD] = true;
+    submit_request("INCR n\r\n");
+    for (uint32_t i = 0; i < 2 * ticks; i++) {
+        if (i == ticks)
+            connect_lanes(&c, SENDER, OLD, false);
+        tick();
+    }
+    lead(&c, NEW + 1);
+    expect(":1\r\n");
+    end();
+}
+
 static void a_reply_has_its_clients_version_of_resp(void)
 {
     begin();
@@ -321,6 +338,7 @@ int main(void)
         for (uint32_t entries = 0; !a_transaction_outlives_its_coordinator(i % 2 ? SENDER : OLD, i / 2, entries);
              entries++)
             ND_ASSERT(entries < 20);
+    a_slow_leader_does_not_use_up_the_time_for_the_failover();
     a_reply_has_its_clients_version_of_resp();
     a_read_is_not_repeated_behind_a_later_write();
     a_question_closes_the_tag();

@@ -416,8 +416,10 @@ static void abandon_commands(nd_engine *e, group *g, uint32_t member)
             append_to_queue(&lost, dequeue_as_run(e, g, before, k));
             continue;
         }
-        if (is_lost)
+        if (is_lost) { /* the failover gets a whole deadline, even if the old leader was slow before it failed */
+            progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
             (k->tag ? begin_doubt : return_to_queue)(e, &g->away, k);
+        }
         before = k;
     }
     for (forward_cmd *k = lost.first, *next; k; k = next) {
