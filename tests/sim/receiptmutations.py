@@ -32,7 +32,7 @@ RECEIPT_MUTATIONS: dict[str, Mutation] = {
         FAILOVER,
         (
             (QUESTIONS, " && holds_leader_lease(g)", ""),
-            (FORWARD, "else if (g->away.first ||", "else if (!questions_handle_request(e, &req))\nif (g->away.first ||"),
+            (FORWARD, "else if (g->away.first", "else if (!questions_handle_request(e, &req))\nif (g->away.first"),
         ),
     ),
     "answered-before-the-transaction-ends": Mutation(
