@@ -24,6 +24,7 @@ WAIT_S = 300.0
 FLIPS = 5
 LOG_SHOWN = 4000  # characters
 SLOW_SYNC_MS = 800
+STALL_S = 2.0
 HEADER_BYTES = 128  # at the start of a store, without which it cannot be opened
 EXPOSED_S = 3.0  # the longest time for which clients can meet the damage before the scrub begins
 
@@ -51,7 +52,7 @@ def wait_healed(cluster: LocalCluster, node: int) -> None:
 
 
 def _damage_and_await_healing(drill: Drill, what: str, harm: Callable[[Path], object]) -> str:
-    node = drill.rng.choice(drill.cluster.numbers)
+    node = drill.choose_victim()
     drill.wait_for_placement()
     vshards = harm(drill.rng.choice(damage.store_directories(drill.cluster.data_dir(node))))
     if restarts := drill.rng.random() < 0.5:  # so that the rows are not in memory, and the log's replay meets them
@@ -74,7 +75,7 @@ def zero_page(drill: Drill) -> str:
 
 def truncate_files(drill: Drill) -> str:
     """Truncates a log, a store or the catalog of one node, and again as soon as the node has started."""
-    cluster, node, done = drill.cluster, drill.rng.choice(drill.cluster.numbers), []
+    cluster, node, done = drill.cluster, drill.choose_victim(), []
     drill.wait_for_placement()
     for _ in range(2):
         cluster.signal(node, signal.SIGKILL)
@@ -128,14 +129,36 @@ def damage_all(cluster: LocalCluster) -> str:
     return "all stores damaged twice, and put back"
 
 
-def slow_disk(drill: Drill) -> str:
-    """Delays one node's syncs until others lead its groups. The node is first restarted with the delaying library."""
-    cluster, node = drill.cluster, drill.rng.choice(drill.cluster.numbers)
+def _restart_with_delays(cluster: LocalCluster, node: int) -> InjectedDelays:
+    """Restarts the node with the library that delays syncs, and without its stores in the page cache."""
     delays, usual = InjectedDelays(Path(tempfile.mkdtemp(dir=cluster.directory))), cluster.settings
     cluster.signal(node, signal.SIGTERM)
+    for store in damage.store_directories(cluster.data_dir(node)):
+        with (store / "data.mdb").open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     cluster.settings = usual | delays.settings
     cluster.spawn(node)
     cluster.settings = usual
+    return delays
+
+
+def stall_cold_follower(drill: Drill) -> str:
+    """Stalls the syncs of a node that has just started, while it catches up or takes over its first groups."""
+    cluster, node = drill.cluster, drill.choose_victim()
+    delays = _restart_with_delays(cluster, node)
+    cluster.wait_until_serving(node, time.monotonic() + WAIT_S)
+    time.sleep(drill.rng.uniform(0, STALL_S))
+    delays.set(1000 * STALL_S)
+    time.sleep(STALL_S / 2)  # the syncs that have begun stall on
+    delays.set(0)
+    time.sleep(STALL_S)
+    return f"node {node} restarted, and its disk stalled for {STALL_S:.0f} s"
+
+
+def slow_disk(drill: Drill) -> str:
+    """Delays one node's syncs until others lead its groups."""
+    cluster, node = drill.cluster, drill.choose_victim()
+    delays = _restart_with_delays(cluster, node)
     drill.wait_until_healthy()
     delays.set(SLOW_SYNC_MS)
     began_s = time.monotonic()

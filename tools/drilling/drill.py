@@ -13,6 +13,7 @@
     tools/drill flip-bits, zero-page        the store of one node is damaged, and must heal
     tools/drill truncate                    a node's log, store or catalog is cut short, twice in a row
     tools/drill slow-disk                   each sync of one node takes 0.8 s, until the others lead its groups
+    tools/drill stall-disk                  a node restarts with a cold store, and its syncs then stall for 2 s
     tools/drill partition                   packets between some nodes are dropped for 1 to 10 s; as root
     tools/drill cut-udp                     all UDP is dropped, until the cluster serves over TCP; as root
     tools/drill restart                     a node is stopped in order and started again, as for an upgrade
@@ -34,6 +35,8 @@
                                             workers and on three nodes, while their group splits and its leader is
                                             killed (tools/drilling/queues.py)
     tools/drill queues --full               RQ, Dramatiq and BullMQ, while memory and the disk fill up; needs root
+    tools/drill queues --kills 10           RQ, Celery and BullMQ at a healthy node, while their leader is killed so
+                                            often; no process may exit, and each job must run exactly once
     tools/drill overload                    no fault, but ten times too much work; see `tools/drill overload --help`
     tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
@@ -42,6 +45,7 @@ transactions and scripts on keys of all groups, and find what they wrote by sear
 streams, scan, and read from followers (tools/drilling/readers.py). The drill checks that every key's history is
 linearizable, transactions are strictly serializable, the accounts always have the same sum, searches are complete, SQL
 results equal DuckDB's, every key can be read at the end, and all replicas hold the same rows.
+Clients that repeat nothing must get no error from a fault of one other node (tools/drilling/bystanders.py).
 Pipelined transactions keep their order, and keys that one transaction gives the same lifetime expire together.
 In `mixed`, clients also write rows of one array, which must lose no cells and never show half an assignment.
 Others cache keys with CLIENT TRACKING (tools/drilling/trackers.py), move sums between the nodes of a graph
@@ -94,6 +98,8 @@ from tools.drilling import mirror as mirror_drill
 from tools.drilling import operators as operator_drill
 from tools.drilling import queues as queue_drill
 from tools.drilling.array_writers import ArrayWriters
+from tools.drilling.bystanders import Bystanders, Fault
+from tools.drilling.exact_clients import hash_tag_in
 from tools.drilling.graphs import GraphClients
 from tools.drilling.histories import HistoryClients, NonLinearizableHistory, check_linearizability, now_us
 from tools.drilling.metrics import MetricClients
@@ -140,11 +146,13 @@ class Drill:
         self.cluster, self.rng = cluster, random.Random(seed)
         self.unequal = len(set(cluster.sizes)) > 1
         self.next: list[str] = []  # the faults that `mixed` has yet to run in this cycle
+        self.victims = set[int]()  # the nodes that the present fault hits
 
     # ---- faults: each restarts what it stopped, and returns a description ----
 
     def kill_leader(self) -> str:
         node, led = self.busiest_leader()
+        self.victims.add(node)
         self.cluster.signal(node, signal.SIGKILL)
         self.wait_for_failover(node)
         self.cluster.spawn(node)
@@ -152,6 +160,7 @@ class Drill:
 
     def pause_leader(self) -> str:
         node, led = self.busiest_leader()
+        self.victims.add(node)
         pids, seconds = self.cluster.pids(node), self.rng.uniform(*PAUSE_S)
         for number in (signal.SIGSTOP, signal.SIGCONT):
             for pid in pids:
@@ -194,6 +203,7 @@ class Drill:
                 with contextlib.suppress(StartError):  # the move has already finished
                     asked.send_request(CancelMove(row.group), SuccessReply)
         node = nodes[self.rng.choice(ends)]
+        self.victims.add(node)
         self.cluster.signal(node, signal.SIGKILL)
         self.cluster.spawn(node)
         self.wait_for_placement()
@@ -207,6 +217,7 @@ class Drill:
         nodes = self.cluster.places(self.cluster.document(1))
         rows = [row for _ in range(SPLITS) if (row := self.start_random_split())]
         node = nodes.get(self.rng.choice([rows[-1].leader, *rows[-1].voters]), 1) if rows else 1
+        self.victims.add(node)
         if self.rng.random() < 0.5:
             killed = self.kill(node, "")
         else:
@@ -238,6 +249,7 @@ class Drill:
 
     def kill(self, node: int, name: str) -> str:
         """Kills one of the node's processes whose name begins with `name`, and waits for its restart."""
+        self.victims.add(node)
         rows = [row for row in self.cluster.document(node).processes if row.name != "supervisor"]
         process = self.rng.choice([row for row in rows if row.name.startswith(name)])
         os.kill(process.pid, signal.SIGKILL)
@@ -253,14 +265,14 @@ class Drill:
         return f"{process.name} of node {node} killed"
 
     def wipe(self) -> str:
-        node = self.rng.choice(self.cluster.numbers)
+        node = self.choose_victim()
         self.cluster.wipe(node)
         self.wait_for_failover(node)
         self.cluster.spawn(node)
         return f"node {node} wiped"
 
     def replace_node(self) -> str:
-        cluster, node = self.cluster, self.rng.choice(self.cluster.numbers)
+        cluster, node = self.cluster, self.choose_victim()
         asked = ["--data-dir", str(cluster.data_dir(node % cluster.nodes + 1))]
         places = cluster.places(cluster.document(node))
         number = next(str(number) for number, place in places.items() if place == node)
@@ -279,7 +291,7 @@ class Drill:
 
     def change_worker_count(self) -> str:
         """Changes a random node's number of workers, and sometimes kills the node meanwhile."""
-        cluster, node = self.cluster, self.rng.choice(self.cluster.numbers)
+        cluster, node = self.cluster, self.choose_victim()
         number = next(number for number, place in cluster.places(cluster.document(node)).items() if place == node)
         count = self.rng.choice([count for count in range(1, RESIZED_MAX + 1) if count != cluster.workers_of(node)])
         self.wait_for_placement()
@@ -305,7 +317,7 @@ class Drill:
         return f"node {node} given {count} workers" + (", and killed meanwhile" if kills else "")
 
     def restart(self) -> str:
-        node = self.rng.choice(self.cluster.numbers)
+        node = self.choose_victim()
         self.cluster.signal(node, signal.SIGTERM)
         wait_for(lambda: not self.cluster.pid(node), lambda: f"node {node} does not end", time.monotonic() + RECOVERY_S)
         self.cluster.spawn(node)
@@ -332,6 +344,8 @@ class Drill:
             ]
         )
         seconds = self.rng.uniform(*PAUSE_S)
+        if cuts != [(lone, other), (other, lone)]:  # both ends of one link still reach a majority
+            self.victims.add(lone)
         with self.cut_links(cuts):
             time.sleep(seconds)
         return f"{what} for {seconds:.1f} s"
@@ -363,6 +377,10 @@ class Drill:
         return (f"group {row.group} split, then " if row else "") + FAULTS[self.next.pop()](self)
 
     # ---- helpers of the faults ----
+
+    def choose_victim(self) -> int:
+        self.victims.add(node := self.rng.choice(self.cluster.numbers))
+        return node
 
     @contextlib.contextmanager
     def cut_links(self, links: Iterable[tuple[int, int]], protocols: Iterable[str] = ("udp", "tcp")) -> Iterator[None]:
@@ -423,19 +441,35 @@ class Drill:
         )
 
     def run(
-        self, fault: Callable[[Drill], str], clients: HistoryClients, times: int, over: Callable[[], bool]
+        self,
+        fault: Callable[[Drill], str],
+        clients: HistoryClients,
+        bystanders: Bystanders,
+        times: int,
+        over: Callable[[], bool],
     ) -> list[float]:
         """Repeats a fault `times` times or until `over`, but at least once. Returns each fault's longest write
         outage."""
         silences: list[float] = []
         while len(silences) < times and not (silences and over()):
             time.sleep(self.rng.uniform(0, CALM_S_MAX))
-            begun = now_us()
+            begun, self.victims = now_us(), set()
             done = fault(self)
             self.wait_until_healthy()
+            bystanders.judge(Fault(frozenset(self.victims), begun / 1e6, time.monotonic()), done)
             silences.append(clients.longest_write_outage_s(begun, now_us()))
             print(f"{len(silences):4}  {done}; a group was silent for {silences[-1]:.2f} s", flush=True)
         return silences
+
+
+def of_several_nodes(fault: Callable[[Drill], str]) -> Callable[[Drill], str]:
+    """Marks a fault under which the clients of any node may get errors."""
+
+    def run(drill: Drill) -> str:
+        drill.victims.update(drill.cluster.numbers)
+        return fault(drill)
+
+    return run
 
 
 FAULTS: dict[str, Callable[[Drill], str]] = {
@@ -450,19 +484,20 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "flip-bits": disks.flip_bits,
     "zero-page": disks.zero_page,
     "truncate": disks.truncate_files,
-    "damage-all": lambda drill: disks.damage_all(drill.cluster),
+    "damage-all": of_several_nodes(lambda drill: disks.damage_all(drill.cluster)),
     "slow-disk": disks.slow_disk,
+    "stall-disk": disks.stall_cold_follower,
     "partition": Drill.partition,
-    "cut-udp": Drill.cut_udp,
+    "cut-udp": of_several_nodes(Drill.cut_udp),
     "restart": Drill.restart,
-    "restart-all": Drill.restart_all,
+    "restart-all": of_several_nodes(Drill.restart_all),
     "replace": Drill.replace_node,
     "resize": Drill.change_worker_count,
-    "operator": operator_drill.run_random_operator,
-    "cut-link": operator_drill.cut_link,
+    "operator": of_several_nodes(operator_drill.run_random_operator),
+    "cut-link": of_several_nodes(operator_drill.cut_link),
     "mixed": Drill.next_mixed_fault,
-    "grow": operator_drill.grow_and_shrink,
-    "fill-disk": operator_drill.fill_disk,
+    "grow": of_several_nodes(operator_drill.grow_and_shrink),
+    "fill-disk": of_several_nodes(operator_drill.fill_disk),
 }
 NEED_ROOT = ("partition", "cut-udp", "cut-link", "fill-disk")
 
@@ -526,7 +561,10 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     metrics = MetricClients([cluster.port(node, 1) for node in cluster.numbers], int(options.fault == "mixed"), seed)
     both_ports = [(cluster.port(node), cluster.port(node, SQL_PORT_OFFSET)) for node in cluster.numbers]
     sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed)
-    everyone = clients, transfers, searches, readers, trackers, queries, arrays, graphs, sql_writers, metrics
+    tags = [hash_tag_in(row.vshards[0]) for row in cluster.overview(1).groups]
+    bystanders = Bystanders(dict(zip(cluster.numbers, shared, strict=True)), tags)
+    engines = searches, queries, arrays, graphs, sql_writers, metrics
+    everyone = clients, bystanders, transfers, readers, trackers, *engines
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
@@ -541,12 +579,13 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
         has_violation = any(one.strange for one in everyone)  # later faults could delete the logs that explain it
         return has_violation or time.monotonic() > deadline or 0 < options.queries <= queries.done
 
-    for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, metrics, clients):
+    for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, metrics, clients, bystanders):
         each.start()
     try:
-        silences = run.run(FAULTS[options.fault], clients, options.times, should_stop)
+        silences = run.run(FAULTS[options.fault], clients, bystanders, options.times, should_stop)
     finally:
         clients.stop()
+        bystanders.stop()
         transfers.stop()
         searches.stop()
         readers.stop()
@@ -570,6 +609,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     if arrays.done:
         print(f"{arrays.done} aggregates of arrays were answered")
     answered = searches.done + readers.done + trackers.done + graphs.done + sql_writers.done + metrics.done
+    answered += bystanders.done
     print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted(answered.items())))
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
@@ -625,14 +665,15 @@ def drill_mirror(source: LocalCluster, options: argparse.Namespace, seed: int) -
 
 
 def queue_libraries(options: argparse.Namespace) -> list[str]:
-    return list(options.library or (queue_drill.WHEN_FULL if options.full else queue_drill.KEYS))
+    usual = queue_drill.WHEN_FULL if options.full else queue_drill.UNDER_KILLS if options.kills else queue_drill.KEYS
+    return list(options.library or usual)
 
 
 def drill_queues(given: LocalCluster, options: argparse.Namespace, seed: int) -> list[str]:
     """Runs the drill of job queues on clusters of several sizes, below the directory of `given`."""
     rng = random.Random(seed)
     load = queue_drill.BacklogSize(math.ceil(options.megabytes * 1e6 / options.job_bytes), options.job_bytes)
-    for nodes, workers in queue_drill.SHAPES:
+    for nodes, workers in queue_drill.SHAPES[bool(options.kills) :]:
         cluster = LocalCluster(
             f"{given.directory}/{nodes}x{workers}", nodes, workers, given.base_port, "mtls", given.settings
         )
@@ -645,6 +686,8 @@ def drill_queues(given: LocalCluster, options: argparse.Namespace, seed: int) ->
             for library in queue_libraries(options):
                 if disk:
                     summary = queue_drill.FullStorageQueueDrill(cluster, library, load, disk, whole).run()
+                elif options.kills:
+                    summary = queue_drill.FailoverQueueDrill(cluster, library, load, options.kills, whole).run()
                 else:
                     summary = queue_drill.JobQueueDrill(cluster, library, load, rng, whole).run()
                 print(f"{library} on {f'{nodes} nodes' if nodes > 1 else f'{workers} workers'}: {summary}", flush=True)
@@ -683,6 +726,7 @@ def main() -> int:
     parser.add_argument("--megabytes", type=float, default=200, help="of waiting jobs, in `queues`")
     parser.add_argument("--job-bytes", type=int, default=20_000, help="of each job, in `queues`")
     parser.add_argument("--full", action="store_true", help="in `queues`: memory and the disk fill up instead")
+    parser.add_argument("--kills", type=int, default=0, help="in `queues`: so many failovers under a steady load")
     parser.add_argument("--library", action="append", choices=queue_drill.KEYS, help="in `queues`; the default is all")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument(
@@ -698,6 +742,8 @@ def main() -> int:
     options = parser.parse_args()
     if options.block_udp and options.fault != "mirror":
         parser.error("--block-udp applies only to `mirror`")
+    if options.kills and (options.fault != "queues" or options.full):
+        parser.error("--kills applies only to `queues`, without --full")
     if options.fault in ("mirror", "queues") and (options.hot or options.mirror):
         parser.error(f"`{options.fault}` has its own clients, so --hot and --mirror do not apply")
     if (options.minutes or options.queries) and options.times == parser.get_default("times"):

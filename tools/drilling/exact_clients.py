@@ -16,6 +16,7 @@ from tools.support.wire import Connection, ErrorReply, Reply, slot
 REPLY_S = 60.0
 THINK_S = 0.02
 PLAIN = "a plain write"
+WRONG_REPLY = "a wrong reply"
 CONSUMERS = ("BLPOP", "BLMOVE", "XREADGROUP")
 INCREMENT_BOTH = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
 
@@ -88,7 +89,7 @@ class NodeClient(Client):
         replies = self._link.pipeline(commands[:split])
         if not _find_error(replies):
             replies += self._link.pipeline(commands[split:])
-        error = _find_error(replies) or ("" if replies[-1] == expected else "a wrong reply")
+        error = _find_error(replies) or ("" if replies[-1] == expected else WRONG_REPLY)
         if error:
             self._take_new_keys()  # the values of the present ones are uncertain
         return error

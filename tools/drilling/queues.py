@@ -9,6 +9,9 @@ inside a job during the fault.
 
 With `--full`, the faults are shortages instead: memory and then the disk fill up and are freed again, both while the
 queue fills and while it drains. Celery is left out, since it drops a job whose note is refused.
+
+With `--kills`, a producer and a consumer work steadily at one node, while the leader of their queue is killed again and
+again. Neither may exit or repeat a request, and every job runs exactly once.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
@@ -28,7 +32,7 @@ from typing import NamedTuple
 from nodedb_node.cli.ask import AdminClient
 from nodedb_node.errors import StartError
 from nodedb_node.routing.table import vshard_of_slot
-from nodedb_node.rpc.orders import SplitGroup, SplitStarted
+from nodedb_node.rpc.orders import SplitGroup, SplitStarted, SuccessReply, TransferLeadership
 from tests.process import installs
 from tests.process.loopfs import LoopFilesystem
 from tools.support.cluster import HOST, MIB, ROOT, Failed, LocalCluster, wait_for
@@ -49,6 +53,8 @@ TIMEOUT_S = 180.0
 POLL_S = 0.1
 SPLIT_S_MAX = 0.05
 WHEN_FULL = ("bullmq", "rq", "dramatiq")
+UNDER_KILLS = ("celery", "rq", "bullmq")
+JOBS_BETWEEN_KILLS = 20
 DISK_MIB, FLOOR_MIB = 4096, 128
 SHORTAGE_S = 2.0  # how long a shortage lasts once the library has met it
 
@@ -214,6 +220,56 @@ class JobQueueDrill:
 
     def _make_failure(self, why: str) -> Failed:
         return Failed(f"{self._library}: {why}; see {self._directory / 'log'}")
+
+
+class FailoverQueueDrill(JobQueueDrill):
+    """A queue whose applications use node 1, while the other nodes lead it in turn and are killed."""
+
+    ENVIRONMENT: Mapping[str, str] = {"JOB_S": "0.005"}
+
+    def __init__(
+        self, cluster: LocalCluster, library: str, load: BacklogSize, kills: int, wait_healthy: Callable[[], None]
+    ) -> None:
+        super().__init__(cluster, library, load, random.Random(0), wait_healthy)
+        self._kills = kills
+
+    def run(self) -> str:
+        with self._run_application("consume") as consumer:
+            with self._run_application("produce", str(sys.maxsize)) as producer:
+                for number in range(self._kills):
+                    self._await_jobs(consumer, len(self._done_jobs()) + JOBS_BETWEEN_KILLS)
+                    self._kill_leader(self._cluster.numbers[1 + number % (self._cluster.nodes - 1)])
+                self._wait_for_added(producer, len(self._read_lines("added")) + 1)
+            added = len(self._read_lines("added"))
+            self._await_jobs(consumer, added)
+        if "trying again after" in (self._directory / "log").read_text():
+            raise self._make_failure("the producer got an error")
+        runs = Counter(map(int, self._read_lines("done")))
+        if wrong := {number: runs[number] for number in range(added) if runs[number] != 1}:
+            raise self._make_failure(f"these jobs did not run once: {wrong}")
+        return f"{added} jobs ran once each through {self._kills} kills"
+
+    def _await_jobs(self, consumer: subprocess.Popen[bytes], count: int) -> None:
+        if not self._wait_for_done(consumer, count):
+            raise self._make_failure(f"the consumer exits or stalls after {len(self._done_jobs())} of {count} jobs")
+
+    def _kill_leader(self, node: int) -> None:
+        """Lets the node lead the queue's group and coordinate transactions, and kills it."""
+        cluster, vshards = self._cluster, {0, self._queue_vshard()}
+        number = next(number for number, place in cluster.places(cluster.document(1)).items() if place == node)
+
+        def leads() -> bool:
+            groups = cluster.overview(1).groups
+            rows = [row for row in groups if any(row.vshards[0] <= at <= row.vshards[1] for at in vshards)]
+            for row in rows:
+                order = TransferLeadership(row.group, number)
+                AdminClient(data_dir=str(cluster.data_dir(1))).send_request(order, SuccessReply)
+            return all(row.leader == number for row in rows)
+
+        wait_for(leads, lambda: f"node {node} does not lead the queue", time.monotonic() + TIMEOUT_S, 0.5)
+        cluster.signal(node, signal.SIGKILL)
+        cluster.spawn(node)
+        self._wait_healthy()
 
 
 @contextmanager
