@@ -328,6 +328,7 @@ static void a_leader_that_has_forgotten_does_not_guess(void (*forget)(void), boo
     end();
 }
 
+/* Proves: R37 */
 int main(void)
 {
     for (enum fault fault = 0; fault < FAULTS; fault++) {

@@ -14,7 +14,6 @@ OPTIONS = {"master_name": "mymaster", "sentinel_kwargs": {"retry": None}}  # as 
 
 app = Celery("tasks", broker=URL, backend=URL)
 app.conf.update(broker_transport_options=OPTIONS, result_backend_transport_options=OPTIONS)
-app.conf.broker_channel_error_retry = True  # otherwise an -UNKNOWN during the election ends the worker
 
 
 @app.task(name="double")
