@@ -67,6 +67,7 @@ T = TypeVar("T")
 Talk = Generator[Request, Any, T]
 STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
 DESCRIPTIONS_MAX = 64
+AWAIT_INPUT = AwaitInput()
 UNSENT_BYTES = 1 << 16  # rows are buffered up to this size before a flush
 ANSWERS = {"show", "fetch", "check", *map(str.lower, READS)}  # statements that give rows
 WRITING = {"copy", "truncate", *map(str.lower, WRITES)}
@@ -111,7 +112,8 @@ class BoundStatement:
                 error = SqlError("0A000", "cached plan must not change result type", "prepare the statement again")
                 raise error.with_fields(routine="RevalidateCachedQuery")  # drivers then prepare it again by themselves
             self.statement.schema = schema  # a plan's next result has the same object
-        _binary_format_flags(self.formats, result.num_columns)
+        if len(self.formats) > 1:
+            _binary_format_flags(self.formats, result.num_columns)
 
 
 class Protocol:
@@ -162,18 +164,24 @@ class Protocol:
         del self._buffer[:size]
         return data
 
-    def _read_message(self, most: int = wire.BYTES_MAX) -> Talk[tuple[bytes, bytes]]:
+    def _take_message(self, most: int = wire.BYTES_MAX) -> tuple[bytes, bytes] | None:
+        """The kind and the body of the next message, if it has arrived completely."""
         buffer = self._buffer
-        while len(buffer) < 5:
-            yield AwaitInput()
-        size = int.from_bytes(buffer[1:5], signed=True)
+        if (length := len(buffer)) < wire.HEAD.size:
+            return None
+        kind, size = wire.HEAD.unpack_from(buffer)
         if not 4 <= size <= most:
             raise SqlError("54000", f"a message of {size} bytes is too long: the limit is {most}")
-        while len(buffer) <= size:
-            yield AwaitInput()
-        kind, body = bytes(buffer[:1]), bytes(buffer[5 : size + 1])
+        if length <= size:
+            return None
+        body = bytes(buffer[5 : size + 1])
         del buffer[: size + 1]
         return kind, body
+
+    def _read_message(self, most: int = wire.BYTES_MAX) -> Talk[tuple[bytes, bytes]]:
+        while (message := self._take_message(most)) is None:
+            yield AwaitInput()
+        return message
 
     # ---- coming in ----
 
@@ -243,7 +251,10 @@ class Protocol:
     def _serve_messages(self) -> Talk[None]:
         failed = False  # after an error, messages are skipped until Sync
         while True:
-            kind, body = yield from self._read_message()
+            if not self._buffer or (message := self._take_message()) is None:
+                yield AWAIT_INPUT
+                continue
+            kind, body = message
             if kind == b"X":
                 return
             if kind == b"S":
@@ -304,21 +315,20 @@ class Protocol:
                 yield Unlock(self.settings.writes_at_last_savepoint)
 
     def _handle_message(self, kind: bytes, body: bytes) -> Talk[None]:
-        reader = wire.MessageReader(body)
         match kind:
             case b"Q":
-                yield from self._run_simple_query(reader.read_string())
+                yield from self._run_simple_query(wire.MessageReader(body).read_string())
             case b"P":
-                self._handle_parse_message(reader)
+                self._handle_parse_message(wire.MessageReader(body))
             case b"B":
-                yield from self._handle_bind_message(reader)
+                yield from self._handle_bind_message(*wire.parse_bind(body))
             case b"D":
-                yield from self._handle_describe_message(reader)
+                yield from self._handle_describe_message(*wire.parse_target(body))
             case b"E":
-                yield from self._handle_execute_message(reader)
+                yield from self._handle_execute_message(*wire.parse_execute(body))
             case b"C":
-                held, name = (self._statements if reader.read_bytes(1) == b"S" else self._bound), reader.read_string()
-                held.pop(name, None)
+                is_statement, name = wire.parse_target(body)
+                (self._statements if is_statement else self._bound).pop(name, None)
                 self.written.append(wire.CLOSED)
             case b"H":
                 pass  # output is flushed whenever the input runs out
@@ -360,9 +370,10 @@ class Protocol:
             raise SqlError("26000", f'prepared statement "{name}" does not exist')
         return self._statements[name]
 
-    def _handle_bind_message(self, reader: wire.MessageReader) -> Talk[None]:
-        name, statement = reader.read_string(), self._find_statement(reader.read_string())
-        forms, given, formats = reader.read_numbers("h"), reader.read_values(), reader.read_numbers("h")
+    def _handle_bind_message(
+        self, name: str, statement_name: str, forms: list[int], given: list[bytes | None], formats: list[int]
+    ) -> Talk[None]:
+        statement = self._find_statement(statement_name)
         if len(given) != len(statement.oids):
             raise SqlError("08P01", f"received {len(given)} parameters, but the statement has {len(statement.oids)}")
         if len(forms) > 1 and len(forms) != len(given):
@@ -383,9 +394,9 @@ class Protocol:
         self._bound[name] = BoundStatement(statement, statement.typed_text[1], values, formats)
         self.written.append(wire.BOUND)
 
-    def _handle_describe_message(self, reader: wire.MessageReader) -> Talk[None]:
-        if reader.read_bytes(1) == b"S":
-            statement = self._find_statement(reader.read_string())
+    def _handle_describe_message(self, is_statement: bool, name: str) -> Talk[None]:
+        if is_statement:
+            statement = self._find_statement(name)
             yield from self._infer_parameter_types(statement)
             self.written.append(wire.parameter_description(statement.oids))
             schema = yield from self._result_schema(statement)
@@ -395,7 +406,7 @@ class Protocol:
             else:
                 self._send_description(schema, [False] * len(schema))
             return
-        bound = self._find_portal(reader.read_string())
+        bound = self._find_portal(name)
         if not bound.text:
             self.written.append(wire.NO_ROWS)
             return
@@ -444,15 +455,16 @@ class Protocol:
             bound.portal = portal
         return bound.portal
 
-    def _handle_execute_message(self, reader: wire.MessageReader) -> Talk[None]:
-        bound, most = self._find_portal(reader.read_string()), reader.read_int32()
+    def _handle_execute_message(self, name: str, most: int) -> Talk[None]:
+        bound = self._find_portal(name)
         if not bound.text:
             self.written.append(wire.EMPTY)
             return
         while not self._buffer and first_word(bound.text) in CHANGING:  # a Sync or a Flush must follow
             yield AwaitInput()
         self._alone = self._buffer[:1] == b"S"
-        yield from self._send_rows((yield from self._run_bound_statement_once(bound)), bound.formats, max(most, 0))
+        portal = bound.portal or (yield from self._run_bound_statement_once(bound))
+        yield from self._send_rows(portal, bound.formats, max(most, 0))
 
     # ---- answers ----
 
@@ -470,7 +482,7 @@ class Protocol:
         if portal.table is None:
             self.written.append(wire.command_complete(portal.tag))
             return
-        part = portal.next_rows(most or portal.rows_left)
+        part = portal.next_rows(most or portal.table.num_rows)
         for some in rows.data_row_messages(part, _binary_format_flags(formats, part.num_columns)):
             self.written.append(some)
             self._unsent_bytes += len(some)

@@ -153,7 +153,8 @@ class Client(asyncio.Protocol):
         self._transport: Any = None
         self._key = key
         self._dispatcher: Dispatcher | None = None
-        self._came, self._drained = asyncio.Event(), asyncio.Event()
+        self._loop, self._drained = asyncio.get_running_loop(), asyncio.Event()
+        self._input: asyncio.Future[None] | None = None  # while the task waits for the client
         self._drained.set()
         self._task: asyncio.Task[None] | None = None
         self._paused = self._gone = False
@@ -181,10 +182,14 @@ class Client(asyncio.Protocol):
         if self._task is None:
             return
         self._protocol.feed_bytes(data)
-        self._came.set()
+        self._end_wait_for_input()
         if self._protocol.unparsed_bytes > INPUT_BYTES_MAX and not self._paused:
             self._paused = True
             self._transport.pause_reading()
+
+    def _end_wait_for_input(self) -> None:
+        if self._input is not None and not self._input.done():
+            self._input.set_result(None)
 
     def pause_writing(self) -> None:
         self._drained.clear()
@@ -196,7 +201,7 @@ class Client(asyncio.Protocol):
         """Cancels the running statement, whose thread could otherwise run forever, and lets the task end."""
         self._server.unregister_client(self._key)
         self._gone = True
-        self._came.set()
+        self._end_wait_for_input()
         self._drained.set()
         self.cancel()
 
@@ -320,13 +325,13 @@ class Client(asyncio.Protocol):
 
     async def _await_input(self) -> None:
         self._flush()
-        self._came.clear()
+        self._input = self._loop.create_future()
         if self._paused:
             self._paused = False
             self._transport.resume_reading()
         limit_ms = self._protocol.idle_limit_ms
-        timer = asyncio.get_running_loop().call_later(limit_ms / 1000, self.terminate, IDLE) if limit_ms else None
-        await self._came.wait()
+        timer = self._loop.call_later(limit_ms / 1000, self.terminate, IDLE) if limit_ms else None
+        await self._input
         if timer is not None:
             timer.cancel()
 

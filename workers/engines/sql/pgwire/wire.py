@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import struct
 from collections.abc import Sequence
 
@@ -17,6 +18,9 @@ BYTES_MAX = 32 << 20
 AUTHENTICATED = b"R\0\0\0\x08\0\0\0\0"
 PASSWORD = b"R\0\0\0\x08\0\0\0\x03"  # requests a cleartext password, since the stored hashes cannot verify a challenge
 PARSED, BOUND, CLOSED, NO_ROWS, EMPTY, SUSPENDED = (kind + b"\0\0\0\4" for kind in (b"1", b"2", b"3", b"n", b"I", b"s"))
+HEAD, COUNT, SIZE = struct.Struct(">ci"), struct.Struct(">H"), struct.Struct(">i")
+UNNAMED_PORTAL, ALL_OF_UNNAMED = b"P\0", bytes(5)  # the bodies of Describe and Execute that drivers usually send
+TRUNCATED, NOT_UTF8 = ("08P01", "a message is truncated"), ("22021", "a string is not valid UTF-8")
 ERROR_FIELDS = {
     "detail": "D", "hint": "H", "schema": "s", "table": "t", "column": "c", "constraint": "n", "routine": "R",
 }  # fmt: skip
@@ -26,6 +30,7 @@ def message(kind: bytes, body: bytes = b"") -> bytes:
     return kind + struct.pack(">i", len(body) + 4) + body
 
 
+@functools.cache
 def ready_for_query(state: str) -> bytes:
     """Returns ReadyForQuery. The state is I (idle), T (in a transaction) or E (in a failed one)."""
     return message(b"Z", state.encode())
@@ -35,6 +40,7 @@ def parameter_status(name: str, value: str) -> bytes:
     return message(b"S", f"{name}\0{value}\0".encode())
 
 
+@functools.lru_cache(256)
 def command_complete(tag: str) -> bytes:
     return message(b"C", tag.encode() + b"\0")
 
@@ -89,16 +95,13 @@ class MessageReader:
         try:
             return text.decode()
         except UnicodeDecodeError:
-            raise SqlError("22021", "a string is not valid UTF-8") from None
+            raise SqlError(*NOT_UTF8) from None
 
     def read_bytes(self, count: int) -> bytes:
         if count < 0 or self._at + count > len(self._body):
-            raise SqlError("08P01", "a message is truncated")
+            raise SqlError(*TRUNCATED)
         self._at += count
         return self._body[self._at - count : self._at]
-
-    def read_int32(self) -> int:
-        return int.from_bytes(self.read_bytes(4), signed=True)
 
     def read_numbers(self, form: str) -> list[int]:
         """Reads a 16-bit count and that many numbers."""
@@ -107,9 +110,38 @@ class MessageReader:
         layout = f">{count}{form}"
         return [*struct.unpack(layout, self.read_bytes(struct.calcsize(layout)))]
 
-    def read_values(self) -> list[bytes | None]:
-        found = list[bytes | None]()
-        for _ in range(int.from_bytes(self.read_bytes(2))):
-            size = int.from_bytes(self.read_bytes(4), signed=True)
-            found.append(None if size < 0 else self.read_bytes(size))
-        return found
+
+def parse_bind(body: bytes) -> tuple[str, str, list[int], list[bytes | None], list[int]]:
+    """The names of the portal and the statement, the parameters' formats and values, and the result's formats. Raises
+    SqlError."""
+    try:
+        portal, statement = body.split(b"\0", 2)[:2]
+        at = len(portal) + len(statement) + 2
+        *forms, count = struct.unpack_from(f">{COUNT.unpack_from(body, at)[0]}hH", body, at + 2)
+        values, at = list[bytes | None](), at + 4 + 2 * len(forms)
+        for _ in range(count):
+            (size,) = SIZE.unpack_from(body, at)
+            at += 4 + max(size, 0)
+            values.append(None if size < 0 else body[at - size : at])
+        formats = struct.unpack_from(f">{COUNT.unpack_from(body, at)[0]}h", body, at + 2)
+        return portal.decode(), statement.decode(), forms, values, [*formats]
+    except UnicodeDecodeError:
+        raise SqlError(*NOT_UTF8) from None
+    except (ValueError, struct.error):
+        raise SqlError(*TRUNCATED) from None
+
+
+def parse_target(body: bytes) -> tuple[bool, str]:
+    """For Describe and Close: whether a statement is meant instead of a portal, and its name. Raises SqlError."""
+    if body == UNNAMED_PORTAL:
+        return False, ""
+    reader = MessageReader(body)
+    return reader.read_bytes(1) == b"S", reader.read_string()
+
+
+def parse_execute(body: bytes) -> tuple[str, int]:
+    """The portal's name, and the most rows to send. Raises SqlError."""
+    if body == ALL_OF_UNNAMED:
+        return "", 0
+    reader = MessageReader(body)
+    return reader.read_string(), int.from_bytes(reader.read_bytes(4), signed=True)

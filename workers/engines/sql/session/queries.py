@@ -7,9 +7,9 @@ the query began. Otherwise SqlError is raised.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -52,6 +52,23 @@ THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql")
 T = TypeVar("T")
 
 
+class SelectionLimit(Deadline):
+    """Lets a part of a plan time out or be cancelled. Its other errors become UnsupportedByPlan."""
+
+    def __init__(self, state: SessionState, late: tuple[str, ...]) -> None:
+        state.check_cancelled()
+        super().__init__(state.node.watchdog, state.timeout_s)
+        self._state, self._late = state, late
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            super().__exit__(kind)
+        except TimeoutError:
+            raise SqlError(*CANCELLED if self._state.cancelled else self._late) from None
+        if kind is not None and issubclass(kind, SqlError):
+            raise UnsupportedByPlan from None
+
+
 class Queries:
     """The queries of one session."""
 
@@ -67,7 +84,7 @@ class Queries:
     def stop(self) -> None:
         if self._query is not None:
             self._query.stop()
-        elif self._selection_limit is not None:
+        elif self._selection_limit is not None:  # without effect if that part is over
             self._selection_limit.expire()
 
     async def describe_query(self, visible: Visible, text: str, parameters: Sequence[str | None]) -> pa.Schema:
@@ -124,19 +141,9 @@ class Queries:
         # A block may have claimed a table, and stored uncommitted rows.
         return found if await state.visible_tables(names) == visible else None
 
-    @contextmanager
-    def _limit_selection(self, late: tuple[str, ...] = TIMED_OUT) -> Iterator[None]:
-        """Lets a part of a plan time out or be cancelled. Its other errors become UnsupportedByPlan."""
-        self._state.check_cancelled()
-        try:
-            with Deadline(self._state.node.watchdog, self._state.timeout_s) as self._selection_limit:
-                yield
-        except TimeoutError:
-            raise SqlError(*CANCELLED if self._state.cancelled else late) from None
-        except SqlError:
-            raise UnsupportedByPlan from None
-        finally:
-            self._selection_limit = None
+    def _limit_selection(self, late: tuple[str, ...] = TIMED_OUT) -> SelectionLimit:
+        self._selection_limit = SelectionLimit(self._state, late)
+        return self._selection_limit
 
     async def _first_rows(self, selection: PlannedSelect, frame: EvaluationInputs, count: int) -> list[Row]:
         with self._limit_selection():
