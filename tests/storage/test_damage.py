@@ -88,7 +88,9 @@ def test_a_replica_that_was_cleared_between_checkpoints_applies_the_whole_log_ag
         before = contents(store, GROUP)
         store.checkpoint_begin([GroupCut(GROUP, 5, 2, b"")])
         for step, _ in enumerate(clear_group(store, GROUP, VSHARDS)):  # the engine has the old index until the end
-            if step:
+            if store.install_is_committing:
+                assert not store.wants_checkpoint(True)
+            elif step:
                 checkpoint_now(store, GROUP, 5)
             else:
                 wait_for(store.checkpoint_end, "the first checkpoint")
