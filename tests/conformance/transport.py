@@ -352,6 +352,15 @@ def check_snapshot_chunks_arrive_beside_messages_and_are_counted(stage: Stage) -
     assert alice.transport.stats.bulk_bytes_out == bob.transport.stats.bulk_bytes_in == size
 
 
+def check_only_the_named_process_is_closed_as_exited(stage: Stage) -> None:
+    alice, bob = connected_pair(stage)
+    nonce = bob.transport.sessions._local.nonce
+    assert not alice.transport.close_exited(BOB, CONTROL, 1, bytes(16)), "a copy of the node has another nonce"
+    assert not alice.transport.close_exited(BOB, CONTROL, 2, nonce) and is_connected(alice, BOB)
+    stage.crash(bob)
+    assert alice.transport.close_exited(BOB, CONTROL, 1, nonce) and not is_connected(alice, BOB)
+
+
 CHECKS = [value for name, value in list(globals().items()) if name.startswith("check_")]
 
 

@@ -164,6 +164,19 @@ def test_blocked_consumers_are_served_behind_a_cut_link(cluster, own_network):
     wait_for(cluster.leaders_are_balanced, "the link to be used again", WAIT_S)
 
 
+# Proves: R35
+def test_the_peers_of_a_crashed_worker_are_told(cluster):
+    def notices():
+        return [cluster.log_of(node).count("its process has exited") for node in (1, 2, 4, 5)]
+
+    before = notices()
+    (worker,) = (one.pid for one in cluster.document(3).processes if one.name == "worker-0")
+    os.kill(worker, signal.SIGKILL)
+    wait_for(lambda: notices() == [n + 1 for n in before], "each peer to close its lane", WAIT_S)
+    wait_for(lambda: not cluster.missing() and cluster.leaders_are_balanced(), "the worker to lead again", WAIT_S)
+    wait_for(lambda: cluster.node(1).metric('lane_sessions{process="worker-0"}') == 4, "control to leave", WAIT_S)
+
+
 def test_a_dead_node_is_replaced_and_alive_again_after_a_restart(cluster):
     with redis.Redis(port=cluster.port(2)) as one:
         one.mset({f"key{n}": n for n in range(100)})
