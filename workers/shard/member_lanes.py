@@ -136,6 +136,7 @@ class MemberLanes:
         self._told_all: dict[Type, object] = {}  # the announcements that every member has received
         self.documents: SharedDocumentSync | None = None  # set only in worker 0
         self.comparison: ReplicaComparison | None = None
+        self._next_tick: asyncio.Handle | None = None
         self._working = False  # more snapshot work is scheduled
         self._splits = raft_log.children.known if raft_log.children else {}
         self._committed: tuple[tuple[int, int], list[tuple[int, int]]] = (0, 0), []
@@ -409,7 +410,6 @@ class MemberLanes:
                 self._on_lane_down(member)
             elif isinstance(what, ReapedWorker):
                 self._log.peer_reaped(member, what.generation)
-                self._next_tick.cancel()
                 self._schedule_tick()
             else:
                 if what.session != self._rejected.get(member):
@@ -599,4 +599,6 @@ class MemberLanes:
     def _schedule_tick(self) -> None:
         due_us = self._log.next_deadline_us()
         wait_us = TICK_US_MAX if due_us is None else min(TICK_US_MAX, max(TICK_US_MIN, due_us - self._now_us()))
-        self._next_tick: asyncio.Handle = self._loop.call_later(wait_us / 1e6, self._tick)
+        if self._next_tick is not None:
+            self._next_tick.cancel()
+        self._next_tick = self._loop.call_later(wait_us / 1e6, self._tick)
