@@ -14,6 +14,7 @@ OPTIONS = {"master_name": "mymaster", "sentinel_kwargs": {"retry": None}}  # as 
 
 app = Celery("tasks", broker=URL, backend=URL)
 app.conf.update(broker_transport_options=OPTIONS, result_backend_transport_options=OPTIONS)
+app.conf.broker_channel_error_retry = True  # the processes of its own node die one by one, which can give -UNKNOWN
 
 
 @app.task(name="double")
