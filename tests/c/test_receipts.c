@@ -291,6 +291,18 @@ static bool a_transaction_outlives_its_coordinator(uint32_t coordinator, bool is
     return has_ended;
 }
 
+static void a_coordinator_may_not_know_of_the_upgrade_yet(void)
+{
+    char a[16], b[16], text[128];
+    begin();
+    name_in(0, a);
+    name_in(1, b);
+    nd_engine_set_apply_level(c.nodes[OLD].engine, ND_LEVEL_BATCHES - 1);
+    snprintf(text, sizeof text, "MULTI\r\nINCR %s\r\nINCR %s\r\nPUBLISH news 1\r\nEXEC\r\n", a, b);
+    ask(text, "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:1\r\n:1\r\n:0\r\n");
+    end();
+}
+
 static uint32_t group_of_n(void) { return nd_vshard_of_key(&(nd_arg){(const uint8_t *)"n", 1}) * GROUPS / ND_VSHARDS; }
 
 static void keep_other_receipts(uint32_t reply_bytes)
@@ -345,6 +357,7 @@ int main(void)
     a_question_closes_the_tag();
     a_write_is_logged_only_in_its_term();
     a_script_is_not_logged_by_another_group();
+    a_coordinator_may_not_know_of_the_upgrade_yet();
     a_leader_that_has_forgotten_does_not_guess(evict_all_receipts, true, "-UNKNOWN\r\n");
     a_leader_that_has_forgotten_does_not_guess(install_snapshot, false, "-UNKNOWN\r\n");
     a_leader_that_has_forgotten_does_not_guess(

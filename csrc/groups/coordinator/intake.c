@@ -124,8 +124,8 @@ static void start_on_route(nd_engine *e, const submission *it)
 {
     const txn_shape shape = txn_shape_of(e, it->ask, it->writes);
     route_context at = {.sender = sender_of(e, it->to),
-                        .level = it->to->tag && e->level < ND_LEVEL_RECEIPTS ? ND_LEVEL_RECEIPTS
-                                                                             : e->level, /* the sender may be ahead */
+                        .level = e->level,
+                        .has_tag = it->to->tag != 0,
                         .is_coordinator = is_coordinator(e),
                         .needs_locks = it->needs_locks};
     list histories = {0};

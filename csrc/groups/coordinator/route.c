@@ -69,7 +69,7 @@ route_kind txn_route(const txn_shape *shape, const route_context *at)
         return ROUTE_OPTIMISTIC_SCRIPT;
     if (!shape->writes && !shape->watches && !runs_on_copies && !at->needs_locks)
         return ROUTE_OPTIMISTIC_READ;
-    if (at->sender == SENT_TO_LEADER && shape->writes && at->level >= ND_LEVEL_RETURNED_WRITES)
+    if (at->sender == SENT_TO_LEADER && shape->writes && (at->has_tag || at->level >= ND_LEVEL_RETURNED_WRITES))
         return ROUTE_RETURN_FOR_COORDINATOR;
     if (!at->is_coordinator)
         return ROUTE_TO_COORDINATOR;

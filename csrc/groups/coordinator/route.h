@@ -50,6 +50,7 @@ typedef enum route_sender {
 typedef struct route_context {
     route_sender sender;
     uint32_t level;
+    bool has_tag; /* so its sender has apply level 13, of which this worker may not know yet */
     bool is_coordinator;
     bool needs_locks;   /* an attempt without locks has failed */
     bool expects_reads; /* the histories of its scripts allow such an attempt (scripts/history.h) */
