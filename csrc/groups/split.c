@@ -47,6 +47,8 @@ int nd_engine_split_propose(nd_engine *e, uint32_t child, uint32_t first)
         g->lease_us = 0;
         /* First move the commands that wait for locks into the group's queue, to keep the arrival order. */
         locks_forward_waiting(e, g); /* they are older than the commands that wait from now on */
+        if (g == e->groups)
+            coordinator_on_leader_change(e); /* so are the transactions in its queue */
     }
     return 1;
 }

@@ -2,9 +2,12 @@
  *
  * The client is at node 1, and node 2 leads at first. Every entry is committed at once, and applied by all nodes.
  */
+#include <poll.h>
+
 #include "cluster_kit.h"
 #include "base/clock.h"
 #include "groups/log/receipts.h"
+#include "groups/split.h"
 
 #define LOGS (GROUPS / WORKERS)
 #define QUIET_ROUNDS 3
@@ -291,6 +294,84 @@ static bool a_transaction_outlives_its_coordinator(uint32_t coordinator, bool is
     return has_ended;
 }
 
+/* Returns a pipeline of n scripts over two groups, which run the command on their first key. */
+static const char *distributed_scripts(const char *command, uint32_t n)
+{
+    static char text[512];
+    char a[16], b[16];
+    name_in(0, a);
+    name_in(1, b);
+    for (char *p = text; n--;)
+        p += sprintf(p, "EVAL \"return redis.call('%s', KEYS[1])\" 2 %s %s\r\n", command, a, b);
+    return text;
+}
+
+/* The first two scripts change nothing, and so have no receipts. */
+static void a_script_is_not_repeated_behind_a_later_one(void)
+{
+    begin();
+    c.cut[OLD][SENDER] = true;
+    submit_request(distributed_scripts("get", 2));
+    fail_under(LOGGED_AND_KILLED, distributed_scripts("incr", 1));
+    expect("-DEPOSED\r\n-DEPOSED\r\n:1\r\n");
+    end();
+}
+
+/* Leaves a script in the socket, where the sender's next turn finds it. */
+static void send_script_for_next_turn(void)
+{
+    say_raw(&one, distributed_scripts("incr", 1));
+    client_io(&one);
+    ND_ASSERT(poll(&(struct pollfd){c.nodes[SENDER].engine->conns[0]->fd, POLLIN, 0}, 1, 60000) == 1);
+}
+
+static void pipelined_scripts_keep_their_order(uint32_t coordinator, uint32_t successor)
+{
+    begin();
+    lead(&c, coordinator + 1);
+    entries_left[coordinator] = 0;
+    submit_request(distributed_scripts("incr", 2));
+    send_script_for_next_turn();
+    lead(&c, successor + 1);
+    entries_left[coordinator] = UINT32_MAX;
+    expect(":1\r\n:2\r\n:3\r\n");
+    end();
+}
+
+/* The first two scripts are in a batch that has logged so many entries. The third comes when the lease is given up. */
+static void pipelined_scripts_keep_their_order_in_a_handover(uint32_t entries)
+{
+    begin();
+    lead(&c, SENDER + 1);
+    entries_left[SENDER] = entries;
+    submit_request(distributed_scripts("incr", 2));
+    nd_engine_set_role(c.nodes[SENDER].engine, 0, 1, 0, c.term, SENDER + 1);
+    submit_request(distributed_scripts("incr", 1));
+    lead(&c, NEW + 1);
+    entries_left[SENDER] = UINT32_MAX;
+    expect(":1\r\n:2\r\n:3\r\n");
+    end();
+}
+
+/* The third script waits in the coordinator's queue. The log refuses the split in the end. */
+static void pipelined_scripts_keep_their_order_in_a_split(void)
+{
+    begin();
+    nd_engine *e = c.nodes[SENDER].engine;
+    lead(&c, SENDER + 1);
+    entries_left[SENDER] = 0;
+    submit_request(distributed_scripts("incr", 2));
+    submit_request(distributed_scripts("incr", 1));
+    send_script_for_next_turn();
+    ND_ASSERT(nd_engine_split_propose(e, GROUPS, e->groups[0].last));
+    tick();
+    ND_ASSERT(nd_engine_seal_batches(e, now_us / 1000 << 16, now_us, now_us, 0) > 0);
+    nd_engine_refuse_sealed(e, ND_TEXT_OVERLOAD);
+    entries_left[SENDER] = UINT32_MAX;
+    expect(":1\r\n:2\r\n:3\r\n:4\r\n");
+    end();
+}
+
 static void a_coordinator_may_not_know_of_the_upgrade_yet(void)
 {
     char a[16], b[16], text[128];
@@ -357,6 +438,12 @@ int main(void)
     a_question_closes_the_tag();
     a_write_is_logged_only_in_its_term();
     a_script_is_not_logged_by_another_group();
+    a_script_is_not_repeated_behind_a_later_one();
+    for (uint32_t i = 0; i < NODES * NODES; i++)
+        pipelined_scripts_keep_their_order(i / NODES, i % NODES);
+    pipelined_scripts_keep_their_order_in_a_split();
+    for (uint32_t entries = 0; entries < 4; entries++)
+        pipelined_scripts_keep_their_order_in_a_handover(entries);
     a_coordinator_may_not_know_of_the_upgrade_yet();
     a_leader_that_has_forgotten_does_not_guess(evict_all_receipts, true, "-UNKNOWN\r\n");
     a_leader_that_has_forgotten_does_not_guess(install_snapshot, false, "-UNKNOWN\r\n");

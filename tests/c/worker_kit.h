@@ -117,6 +117,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "nd.order", 572, -3, writes, 0, 0, 0, "nd_commit_record") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.settled", 573, -2, writes, 0, 0, 0, "nd_settled") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.epoch", 574, 1, writes, 0, 0, 0, "nd_epoch") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "nd.split", 980, 2, writes, 0, 0, 0, "nd_split") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.spread", 575, 4, writes, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.steps", 983, 2, writes, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.receipt", 1020, 2, reads, 0, 0, 0, "") == 0);

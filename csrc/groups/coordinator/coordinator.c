@@ -9,6 +9,7 @@
 #include "groups/coordinator/fan_out.h"
 #include "groups/coordinator/intake.h"
 #include "groups/log/batch.h"
+#include "groups/queues/forward.h"
 #include "groups/queues/lock_table.h"
 #include "groups/queues/questions.h"
 #include "groups/rows/run.h"
@@ -116,6 +117,20 @@ static void stop_coordinating(nd_engine *e)
     all->due = true;
 }
 
+/* Stops coordinating if it `resigns`, and forwards the queued transactions unless this worker is the coordinator. They go
+ * before the scripts in the forwarding queue, which may be later ones of the same pipelines. */
+static void hand_over(nd_engine *e, bool resigns)
+{
+    if (!resigns && (is_coordinator(e) || !e->coordinator->queue.first))
+        return;
+    forward_cmd *later = forward_set_scripts_aside(e);
+    if (resigns)
+        stop_coordinating(e);
+    if (!is_coordinator(e))
+        txn_batches_forward(e);
+    forward_restore_scripts(e, later);
+}
+
 void coordinator_on_leader_change(nd_engine *e)
 {
     const group *g = &e->groups[0];
@@ -123,10 +138,10 @@ void coordinator_on_leader_change(nd_engine *e)
     if (!all->sequencer || !g->shared)
         return;
     const bool led = all->begins || nd_sequencer_leads(all->sequencer) || nd_sequencer_txn_count(all->sequencer);
-    if (led && (!g->leads || (all->term && all->term != g->term))) {
-        stop_coordinating(e);
+    const bool resigns = led && (!g->leads || (all->term && all->term != g->term));
+    hand_over(e, resigns);
+    if (resigns)
         all->term = 0;
-    }
     if (g->leads && g->lease_us && all->term != g->term) { /* a new term, or group 0 has just become replicated */
         all->term = g->term;
         all->looked = false;
@@ -651,10 +666,8 @@ void coordinator_advance(nd_engine *e)
     }
     if (!all->sequencer || !all->due)
         return;
-    if (all->stale)
-        stop_coordinating(e);
+    hand_over(e, all->stale);
     if (!is_coordinator(e)) {
-        txn_batches_forward(e);
         transfers_run(e);
         all->due = false;
         return;

@@ -37,7 +37,8 @@ typedef struct submission {
     const txn_request *ask;
     const dest *to;
     bool writes, needs_locks;
-    uint64_t began_ms; /* the start of its deadline */
+    uint64_t began_ms;      /* the start of its deadline */
+    bool follows_forwarded; /* an earlier script of its client is still in the forwarding queue */
 } submission;
 
 /* Returns the undeclared key that a single script is known to need, or an empty one. */
@@ -126,7 +127,7 @@ static void start_on_route(nd_engine *e, const submission *it)
     route_context at = {.sender = sender_of(e, it->to),
                         .level = e->level,
                         .has_tag = it->to->tag != 0,
-                        .is_coordinator = is_coordinator(e),
+                        .is_coordinator = is_coordinator(e) && !it->follows_forwarded,
                         .needs_locks = it->needs_locks};
     list histories = {0};
     dist_txn *s;
@@ -170,12 +171,19 @@ static void start_on_route(nd_engine *e, const submission *it)
 
 void coordinator_submit(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
-    start_on_route(e, &(submission){ask, to, writes, false, dist_txn_now(e)});
+    start_on_route(e, &(submission){ask, to, writes, false, dist_txn_now(e), false});
 }
 
 void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
 {
-    start_on_route(e, &(submission){ask, to, writes, true, began_ms});
+    start_on_route(e, &(submission){ask, to, writes, true, began_ms, false});
+}
+
+/* Returns the call's call_header.client. */
+static uint32_t client_number(const nd_engine *e, const script_call *call, const dest *to)
+{
+    const bool is_connection = to->src == SRC_LOCAL && !(to->conn & CONN_CALL);
+    return is_connection ? to->conn * ND_WORKERS_MAX + e->cfg.self + 1 : call->client;
 }
 
 /* Returns the transaction of one script, whose bytes are in `command`. */
@@ -189,7 +197,7 @@ static txn_request encode_script(nd_engine *e, const script_call *call, const nd
     ND_ASSERT(all);
     memcpy(all, argv, argc * sizeof *all);
     call_header header = call_header_of(argv);
-    header.client = to->src == SRC_LOCAL && !(to->conn & CONN_CALL) ? to->conn + 1 : 0;
+    header.client = client_number(e, call, to);
     header.found_n = found != NULL;
     call_header_put(head, &header);
     if (found)
@@ -203,7 +211,9 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
 {
     bytes command = {0};
     const txn_request ask = encode_script(e, call, found, to, &command);
-    coordinator_submit(e, &ask, true, to);
+    const bool follows =
+        !(to->src & SRC_REMOTE) && !(call->flags & CALL_FIRST) && forward_has_script_of(e, client_number(e, call, to));
+    start_on_route(e, &(submission){&ask, to, true, false, dist_txn_now(e), follows});
     free(command.p);
 }
 

@@ -21,6 +21,8 @@
 #include "groups/log/batch.h"
 #include "groups/log/receipts.h"
 #include "groups/queues/questions.h"
+#include "groups/requests/call_header.h"
+#include "groups/requests/encoding.h"
 #include "groups/requests/request.h"
 #include "groups/rows/disk_damage.h"
 #include "groups/rows/run.h"
@@ -100,9 +102,8 @@ static void insert_behind(away *a, forward_cmd *before, forward_cmd *k)
 
 static void append_to_queue(away *a, forward_cmd *k) { insert_behind(a, a->last, k); }
 
-static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
+static void unlink_command(const nd_engine *e, away *a, forward_cmd *before, forward_cmd *k)
 {
-    away *a = &g->away;
     set_state(e, a, k, FORWARD_QUEUED);
     *(before ? &before->next : &a->first) = k->next;
     if (a->last == k)
@@ -113,8 +114,35 @@ static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before,
         a->returned = before;
     if (a->cursor == k)
         a->cursor = before;
+}
+
+static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
+{
+    unlink_command(e, &g->away, before, k);
     request_uncount(e, &k->req);
     return k;
+}
+
+/* A connection's scripts reach the coordinator as internal requests, so their destinations do not tell its client. */
+static uint32_t script_client_of(const nd_engine *e, const vshard_request *req)
+{
+    if (req->row != e->spread_row || req->to->src & SRC_REMOTE)
+        return 0;
+    const txn_request ask = txn_decode_request(req->argv, req->argc);
+    if (!ask.single || ask.divided || get16(ask.commands.ptr) != e->call_row->id)
+        return 0;
+    nd_arg *argv = args_decode(ask.commands.ptr + COMMAND_HEADER, CALL_FIXED);
+    const uint32_t client = call_header_of(argv).client;
+    free(argv);
+    return client;
+}
+
+bool forward_has_script_of(const nd_engine *e, uint32_t client)
+{
+    for (const forward_cmd *k = client ? e->groups[0].away.first : NULL; k; k = k->next)
+        if (k->script_client == client)
+            return true;
+    return false;
 }
 
 /* Returns a copy of the command for the queue. If memory is short, replies with an overload error and returns NULL. */
@@ -123,6 +151,7 @@ static forward_cmd *copy_command(nd_engine *e, const vshard_request *req)
     forward_cmd *k = request_store(e, req, offsetof(forward_cmd, req));
     if (k) {
         k->start_ms = (uint32_t)progress_now_ms(e);
+        k->script_client = script_client_of(e, req);
         /* A client's optimistic read is a transaction's request too, but relies on its place behind its writes. */
         k->is_step =
             is_transaction_step(e, req->row, req->to) && locks_request_needs_no_order(e, req->row, k->req.args);
@@ -146,9 +175,11 @@ static forward_cmd *find_sent_command(away *a, uint32_t id)
     }
 }
 
-static bool is_same_client(const dest *a, const dest *b)
+static bool is_same_client(const forward_cmd *k, const forward_cmd *other)
 {
-    return a->src == b->src && a->conn == b->conn && a->gen == b->gen;
+    const dest *a = &k->req.to, *b = &other->req.to;
+    return (k->script_client && k->script_client == other->script_client) ||
+           (a->src == b->src && a->conn == b->conn && a->gen == b->gen);
 }
 
 /* Whether two commands of one client must take effect in their order. */
@@ -164,7 +195,7 @@ static forward_cmd *dequeue_as_run(nd_engine *e, group *g, forward_cmd *before, 
 {
     const bool is_clients = before && !is_guest(k) && !is_transaction_step(e, k->req.row, &k->req.to);
     for (forward_cmd *x = g->away.first; is_clients && x != k; x = x->next)
-        if (is_same_client(&x->req.to, &k->req.to) && are_ordered(x, k)) {
+        if (is_same_client(x, k) && are_ordered(x, k)) {
             x->is_refused = true;
             g->away.has_refused |= x->state == FORWARD_QUEUED;
         }
@@ -551,6 +582,37 @@ void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req,
     append_to_queue(&g->away, k);
     begin_doubt(e, &g->away, k);
     forward_dispatch(e, g);
+}
+
+forward_cmd *forward_set_scripts_aside(nd_engine *e)
+{
+    away *a = &e->groups[0].away, aside = {0};
+    forward_cmd *before = NULL;
+    for (forward_cmd *k = a->first; k; k = k->next) /* none may pass a script that has been sent */
+        before = k->script_client && k->state != FORWARD_QUEUED ? k : before;
+    for (forward_cmd *k; (k = before ? before->next : a->first);) {
+        if (!k->script_client) {
+            before = k;
+            continue;
+        }
+        unlink_command(e, a, before, k);
+        append_to_queue(&aside, k);
+    }
+    return aside.first;
+}
+
+void forward_restore_scripts(nd_engine *e, forward_cmd *first)
+{
+    away *a = &e->groups[0].away;
+    if (!first)
+        return;
+    for (forward_cmd *k = first, *next; k; k = next) {
+        next = k->next;
+        append_to_queue(a, k);
+        a->has_refused |= k->is_refused;
+    }
+    a->unsent = a->first;
+    forward_dispatch(e, e->groups);
 }
 
 void forward_on_group_split(nd_engine *e, group *parent, group *child)

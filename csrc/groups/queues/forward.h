@@ -53,6 +53,7 @@ typedef struct forward_cmd {
     struct forward_cmd *next;
     enum forward_state state;
     uint32_t start_ms;
+    uint32_t script_client; /* call_header.client of this node's script for the coordinator, or 0 */
     /* These describe its latest sending. */
     uint32_t id;
     uint32_t member, leader; /* its receiver, and the leader as far as it was known */
@@ -73,6 +74,11 @@ typedef struct doubtful_write { /* one that this worker has proposed, with a tag
     uint32_t start_ms; /* of its deadline */
 } doubtful_write;
 void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req, const doubtful_write *write);
+/* Whether a script with this call_header.client waits here for the coordinator. */
+bool forward_has_script_of(const nd_engine *e, uint32_t client);
+/* Takes the unsent ones out of the queue, so that older requests can go before them. The second function appends them. */
+forward_cmd *forward_set_scripts_aside(nd_engine *e);
+void forward_restore_scripts(nd_engine *e, forward_cmd *first);
 /* Requeues, for the next leader, the commands of a batch of writes that the Raft log refused during a leader change.
  * They keep their arrival order in the group's forwarding queue. Commands from other nodes go back to their senders,
  * and any that cannot be requeued get the error `text`. The caller must call forward_dispatch afterwards. */

@@ -22,7 +22,7 @@ typedef struct call_header { /* its encoding is its layout in memory */
     uint32_t keys_n;
     uint8_t db, flags;
     uint16_t found_n; /* undeclared keys after the arguments */
-    uint32_t client;  /* the client's connection + 1, which keeps its scripts in order; or 0 */
+    uint32_t client;  /* a node's number for the connection, which keeps its scripts in order; or 0 */
 } call_header;
 
 _Static_assert(sizeof(call_header) == CALL_HEAD_BYTES, "the header travels between nodes");
