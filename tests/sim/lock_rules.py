@@ -11,8 +11,11 @@ from collections.abc import Iterator
 from nodedb_node.mirror.stream import records
 from nodedb_node.mirror.stream.records import TX, InternalCommandId
 from tests.sim.checkers import require
+from workers.commands.table import BY_NAME, Flag
 
 WATCH = struct.Struct("<12xI")  # precedes each watched key: csrc/groups/local/txn.c
+# A forwarded transaction's reads are logged too, and may pass a lock that only reads their keys.
+WRITES = {row.id for row in BY_NAME.values() if row.flags & Flag.WRITE} - set(InternalCommandId)
 
 
 def watched_keys(watches: bytes) -> Iterator[bytes]:
@@ -47,7 +50,7 @@ class LockRules:
             argv = records.parse_arguments(entry, begin)
             if kind in (InternalCommandId.CLAIM, InternalCommandId.SLICE):
                 self._take_step(kind, vshard, argv)
-            elif vshard in self._open and kind not in set(InternalCommandId):
+            elif vshard in self._open and kind in WRITES:
                 self._open[vshard][1].update(argv[1:2])
                 passed += 1
         return passed
