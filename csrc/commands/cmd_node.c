@@ -14,6 +14,7 @@
 #include "store/coll.h"
 #include "store/damage.h"
 #include "store/expiry.h"
+#include "store/table_names.h"
 
 #define SCAN_ROWS_MAX 8192u /* most rows examined per call; COUNT is only a hint */
 
@@ -515,6 +516,11 @@ static bool may_hold_slot(const nd_cmd *c, uint32_t vshard, uint32_t slot)
     return nd_family_rule_count() && !known->whole;
 }
 
+static bool may_match_pattern(const nd_cmd *c, uint32_t vshard, const scan *s)
+{
+    return s->pattern == NULL || s->db != 0 || nd_store_may_match_pattern(c->store, vshard, s->pattern);
+}
+
 /* Records that no key between two scan positions belongs to a key family. `to` is 0 for the vShard's end. */
 static void record_range_without_key_families(uint32_t vshard, uint64_t from, uint64_t to)
 {
@@ -540,7 +546,8 @@ static uint64_t scan_keys_from_cursor(nd_cmd *c, scan *s, uint64_t cursor)
     }
     while (vshard <= c->vshard_last && s->seen < s->count && examined < s->count + SCAN_HIDDEN_MAX &&
            c->reply->len < stop_len && s->work < SCAN_WORK_MAX) {
-        if (database_row_count(c, vshard, s->db) == 0 || !may_hold_slot(c, vshard, s->slot)) {
+        if (database_row_count(c, vshard, s->db) == 0 || !may_hold_slot(c, vshard, s->slot) ||
+            !may_match_pattern(c, vshard, s)) {
             vshard++;
             hash = 0;
             continue;

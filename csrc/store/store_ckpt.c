@@ -337,7 +337,8 @@ int nd_vs_detach_rows(nd_store *s, nd_vs *v)
     v->numbered = (nd_numbered){0};
     v->life++;
     v->fence = 0;
-    v->lacks_rows = false;
+    v->lacks_rows = v->has_unseen_keys = false;
+    v->seen_below = 0;
     nd_orphans_count(s, v, -v->orphans);
     v->cold_due = ND_COLD_DUE_NONE;
     nd_discard_vshard_filter(s, v);

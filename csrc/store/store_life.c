@@ -126,6 +126,7 @@ static int load_vshard_header(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t g
         v->slice = head.slice;
         v->slice_durable = true;
         v->keys.count = head.count;
+        v->has_unseen_keys = head.count > 0;
         v->pages.count = head.pages;
         nd_orphans_count(s, v, head.orphans);
         v->hash = head.hash;

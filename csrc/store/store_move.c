@@ -464,6 +464,7 @@ static int reset_vshard_after_install(const nd_install *in, uint64_t applied_ind
     v->slice_durable = true;
     v->slice_drop = 0;
     v->keys.count = in->head.count;
+    v->has_unseen_keys = in->head.count > 0;
     v->pages.count = in->head.pages;
     nd_orphans_count(in->s, v, in->head.orphans);
     v->hash = in->head.hash;

@@ -162,6 +162,8 @@ int nd_store_scan_coarsely(nd_store *s, uint32_t vshard, uint64_t *cursor, uint6
             break;
         step = next.hash & -granularity;
         rows++;
+        if (v->has_unseen_keys)
+            nd_table_names_add(s, &next.key);
         if (!is_expired_or_internal(&next.row, now_ms))
             fn(ctx, &next.key, &next.row);
     }
@@ -170,6 +172,10 @@ int nd_store_scan_coarsely(nd_store *s, uint32_t vshard, uint64_t *cursor, uint6
     if (rc < 0)
         return rc;
     *cursor = rc == 0 ? 0 : step + granularity;
+    if (v->has_unseen_keys && from <= v->seen_below) {
+        v->has_unseen_keys = rc != 0;
+        v->seen_below = *cursor > v->seen_below ? *cursor : v->seen_below;
+    }
     return (int)rows;
 }
 

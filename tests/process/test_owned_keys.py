@@ -82,3 +82,36 @@ def test_eviction_leaves_the_table(keys: redis.Redis) -> None:
         keys.config_set("maxmemory", 0)
     assert sorted(keys.keys("sql:*")) == owned
     assert rows(keys) == [[1, "one"]]
+
+
+def test_a_new_table_walks_no_keys_but_finds_those_in_its_way(tmp_path) -> None:
+    def scans_to_create(name: str) -> int:
+        before = scans()
+        client.execute_command("SQL", f"CREATE TABLE {name} (n int PRIMARY KEY)")
+        assert client.execute_command("SQL", f"SELECT * FROM {name}")[1:] == []
+        return scans() - before
+
+    def scans() -> int:
+        return client.info("commandstats").get("cmdstat_scan", {"calls": 0})["calls"]
+
+    def assert_refusals() -> None:
+        for name in ("taken", "used"):
+            with pytest.raises(redis.ResponseError, match="where the table would keep its own"):
+                scans_to_create(name)
+
+    with Node(tmp_path, {"clients.deadline_ms": 120_000}) as node:
+        with node.start().client(protocol=2, socket_timeout=None) as client, node.client(db=1) as other:
+            client.mset({f"{{tag}}{n}": 1 for n in range(10_000)})
+            assert client.scan(0, "absent*", 10_000)[0], "a walk takes more than one SCAN"
+            client.hset("sql:table:taken:1", "n", 1)
+            client.set("sql:index:used:1", 1)
+            other.set("sql:table:a:1", 1)
+            assert other.keys("sql:table:a:*") == [b"sql:table:a:1"]
+            assert_refusals()
+            assert scans_to_create("a") == 1
+        node.stop()
+        with node.start().client(protocol=2, socket_timeout=None) as client:
+            assert_refusals()
+            scans_to_create("b")
+            assert scans_to_create("c") == 1
+            assert_refusals()

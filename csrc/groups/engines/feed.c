@@ -12,6 +12,7 @@
 #include "groups/rows/run.h"
 #include "json/path.h"
 #include "search/record.h"
+#include "store/table_names.h"
 
 #define KEY_HEADER 6
 #define OUT_BYTES 262144 /* most bytes of records per nd_engine_feed_next_records; a single row may exceed this */
@@ -159,6 +160,14 @@ static void drop_queue(feed *d, const followed *gone)
     d->unsent -= gone->queue.n;
 }
 
+static bool may_have_rows(const nd_engine *e, const followed *f, uint32_t vshard)
+{
+    for (uint32_t i = 0; i < f->prefixes_n; i++)
+        if (nd_store_may_have_prefix(e->store, vshard, &f->prefixes[i]))
+            return true;
+    return false;
+}
+
 int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *p, uint64_t n)
 {
     feed *d = &e->feed[of];
@@ -187,10 +196,12 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
     d->indexes_n++;
     d->cursor = 0; /* restart the current vShard's scan, so that it covers this index too */
     for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++) {
+        if (!may_have_rows(e, f, v))
+            continue;
         f->scans[v] = 1;
+        f->unscanned++;
         schedule_scan(d, v, SCAN_WANTED);
     }
-    f->unscanned = e->vshard_last - e->vshard_first + 1;
     return 0;
 }
 
