@@ -8,6 +8,7 @@ from tests.sql.random_ranges import ASCENDING
 from workers.engines.sql.ddl.definitions import NOT_ORDERED, SchemaDraft
 from workers.engines.sql.parse.owned_ddl import parse
 from workers.engines.sql.schema.table import Direction, Index
+from workers.engines.sql.txn.marks import ConnectionPool, KeyClient
 from workers.engines.sql.values.ordered_keys import OrderedIndex, directed, row_key_of_member, value_encoder
 
 STORED = {
@@ -58,3 +59,9 @@ def test_an_entry_keeps_its_bytes():
 def test_beside_older_nodes_an_index_has_no_order():
     draft = drafted("a int", "a DESC", orders_indexes=False)
     assert (draft.tables[0].indexes, draft.notice) == ([Index("i", 1, ["a"], is_ready=False)], NOT_ORDERED)
+
+
+@pytest.mark.parametrize(("vshards", "order"), [(range(512), "2301"), (range(512, 1024), "0123"), (range(0), "0123")])
+def test_a_worker_reads_its_own_buckets_first(vshards, order):
+    buckets = tuple(b"sql:index:jobs:order:0:%d" % number for number in range(4))
+    assert KeyClient(ConnectionPool(None, vshards)).local_first(buckets) == tuple(buckets[int(at)] for at in order)

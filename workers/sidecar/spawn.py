@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from nodedb_node.host.boot import BootParams
+from nodedb_node.partition import vshards_of_worker
 from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.wire import Begin, DataPool
 
@@ -61,6 +62,7 @@ def spawn(
     place, deadline_ms = (boot.node_number, int(boot.worker)), boot.config.clients.deadline_ms
     logs = boot.config.log.level, boot.config.log.format
     disk = boot.worker_dir, boot.config.wal.floor_bytes
+    vshards = vshards_of_worker(boot.worker, boot.groups, boot.workers)
     budget, pool = parent.sidecar_memory.budget, None
     if budget.sidecars is not None:
         pool = DataPool(boot.ledger_fd, kind, bytes_max, bytes_max // boot.workers)
@@ -77,6 +79,7 @@ def spawn(
         boot.families,
         shared,
         pool,
+        (vshards.start, vshards.stop),
     )
     with own, other:
         for fd in (other.fileno(), *inherited):

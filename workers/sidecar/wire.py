@@ -35,6 +35,7 @@ class Begin(Struct, frozen=True):
     families: tuple[str, ...] = ()  # the node's table of key families
     shared: int = -1  # the descriptor of memory that it shares with its worker, or of the listener of sharing.py
     pool: DataPool | None = None  # None: `bytes_max` does not depend on other processes
+    vshards: tuple[int, int] = (0, 0)  # the start and stop of the worker's range
 
     @property
     def share_bytes(self) -> int:

@@ -92,7 +92,9 @@ class Process:
     def __init__(self, begin: Begin) -> None:
         db = open_database(begin.bytes_max // 4)
         self.timeout_ms = begin.deadline_ms
-        self.connections = ConnectionPool(lambda: AsyncConnection.from_socket(client.connect(begin)))
+        self.connections = ConnectionPool(
+            lambda: AsyncConnection.from_socket(client.connect(begin)), range(*begin.vshards)
+        )
         self.shelf = TableCache(DataAllowance(begin).limit, os.urandom(16), wall_ms)
         self.port: Server | None = None  # for PostgreSQL's clients
         self.ended = asyncio.Event()

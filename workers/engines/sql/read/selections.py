@@ -262,8 +262,13 @@ class PlannedQueryRunner:
         return pages
 
     async def _run_script(self, table: Table, search: RangeSearch, spans: list[KeyRange], limit: int) -> list[Any]:
-        """The definition is confirmed after the read, since another node may have dropped the index."""
-        fence = fence_key_in_same_vshard(table, search.layout.buckets[0].decode()).encode()
+        """The definition is confirmed after the read, since another node may have dropped the index.
+
+        A local bucket comes first, since the node sends the script's other reads together only once it has a reply
+        (csrc/groups/scripts/optimistic.h). The fence beside that bucket needs no other worker either."""
+        buckets = self._keys.local_first(search.layout.buckets)
+        fence = fence_key_in_same_vshard(table, buckets[0].decode()).encode()
+        spans = [one._replace(buckets=buckets) if len(one.buckets) > 1 else one for one in spans]
         command = read_command(table, spans, RANGE_ROWS_MAX, limit, search.backwards)
         try:
             (replies,), marks = await self._keys.read_then_watch([command], [fence])

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import struct
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any
 
 from nodedb_node.async_client import AsyncConnection
@@ -50,6 +50,11 @@ def hash_tag_of_same_vshard(key: str) -> int:
     return hash_tags()[vshard_of_slot(slot_of_key(key.encode()))]
 
 
+@lru_cache(1_024)
+def _sort_local_first(keys: tuple[bytes, ...], local: range) -> tuple[bytes, ...]:
+    return tuple(sorted(keys, key=lambda key: vshard_of_slot(slot_of_key(key)) not in local))
+
+
 def watch_names_for_prefix(prefix: str) -> list[bytes]:
     """The names whose marks together cover all keys under the prefix, including those that do not exist yet."""
     start = prefix.encode()[:PREFIX_BYTES]
@@ -68,8 +73,9 @@ def key_exists(mark: bytes) -> bool:
 class ConnectionPool:
     """A process's idle connections to its worker. They may still watch keys."""
 
-    def __init__(self, connect: Callable[[], Awaitable[AsyncConnection]]) -> None:
-        self.connect, self._idle = connect, list[AsyncConnection]()
+    def __init__(self, connect: Callable[[], Awaitable[AsyncConnection]], vshards: range = range(0)) -> None:
+        """vshards: those of the worker."""
+        self.connect, self.vshards, self._idle = connect, vshards, list[AsyncConnection]()
 
     async def take(self) -> AsyncConnection:
         return self._idle.pop() if self._idle else await self.connect()
@@ -88,6 +94,10 @@ class KeyClient:
         self._connections = connections
         self._connection: AsyncConnection | None = None
         self._watched: Marks = {}  # what the connection's next EXEC checks
+
+    def local_first(self, keys: tuple[bytes, ...]) -> tuple[bytes, ...]:
+        """The same keys, beginning with those of this worker."""
+        return _sort_local_first(keys, self._connections.vshards)
 
     def release(self) -> None:
         if self._connection is not None:
