@@ -29,8 +29,9 @@
 #define READY_BYTES 14
 #define TELLS_END 2
 #define RECHECKS_MAX 16 /* most earlier keys that are tried when a later key wakes a command */
-#define POLL_US 100000  /* interval between the attempts of a polling command */
-#define PART_HEAD 4     /* "*1\r\n" or "%1\r\n" */
+#define NO_LEADER_ERROR "-CLUSTERDOWN Hash slot not served"
+#define POLL_US 100000 /* interval between the attempts of a polling command */
+#define PART_HEAD 4    /* "*1\r\n" or "%1\r\n" */
 
 enum {            /* the state of a key */
        ASKED = 0, /* the key's worker has not answered yet */
@@ -599,8 +600,8 @@ bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     if (w->unseen && collect_stream_replies(e, c, p, n))
         return true;
     bool nothing = is_nil_reply(*p, *n) || ((blocked || w->is_recheck) && has_error_code(*p, *n, "-WRONGTYPE"));
-    /* A poll may find that the group has no leader at all. The client then waits for one. */
-    nothing |= !w->over && !w->unseen && conn_forwards_commands(e, c) && has_error_code(*p, *n, "-CLUSTERDOWN");
+    /* A poll may find that the group has no leader at all. The client then waits for one, but not for a repair. */
+    nothing |= !w->over && !w->unseen && conn_forwards_commands(e, c) && has_error_code(*p, *n, NO_LEADER_ERROR);
     if (nothing && (!w->over || w->is_recheck)) {
         w->tries = false;
         send_queue_operation(e, c, WAIT_QUEUE_RETRY, w->tried);
