@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 import random
 import signal
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,6 +19,7 @@ import pytest
 from tests.process.node import REPLY_S, Node, retried, wait_for
 from tests.process.recorder import REPLY_SECONDS_MAX, Recorder
 from tests.process.scene import key_of_worker, new_node, shared_connection, start_recorded_load
+from tests.process.seccomp import filtered
 from tests.seeds import run_seed
 from tools.support.cluster import alive
 from tools.support.wire import ErrorReply
@@ -160,11 +160,11 @@ def test_hung_worker_is_replaced(node: Node, seed: int) -> None:
 
 # Proves: S18
 def test_io_uring_forbidden_still_keeps_what_it_acknowledges(node: Node, seed: int) -> None:
-    node.program = ("-m", "tests.process.seccomp", sys.executable, *node.program)
-    node.start()
-    recorder = start_recorded_load(node, seed)
-    os.kill(node.pids()["worker-0"], signal.SIGKILL)
-    recorder.wait_acked(200, RESTART_SECONDS_MAX, node.worker_ports[0])
-    recorder.stop()
-    recorder.verify(node.port)
+    with filtered(denied=["io_uring_setup"]) as (call, _):
+        call(node.start)
+        recorder = start_recorded_load(node, seed)
+        os.kill(node.pids()["worker-0"], signal.SIGKILL)
+        recorder.wait_acked(200, RESTART_SECONDS_MAX, node.worker_ports[0])
+        recorder.stop()
+        recorder.verify(node.port)
     assert "the log is written by a thread" in node.log()
