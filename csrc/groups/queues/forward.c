@@ -19,19 +19,13 @@
 #include "clients/turn_time.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
-#include "groups/log/receipts.h"
+#include "groups/queues/forward_queue.h"
 #include "groups/queues/questions.h"
-#include "groups/requests/call_header.h"
-#include "groups/requests/encoding.h"
 #include "groups/requests/request.h"
-#include "groups/rows/disk_damage.h"
 #include "groups/rows/run.h"
 #include "groups/upcalls.h"
 
 #define ASK_OTHERS_MS 250 /* after this long without a known leader, commands are relayed through other members */
-
-#define CLOCK_SLACK 32 /* two hosts' clocks differ in rate by less than one part in so many */
-#define REPLY_LOST "UNKNOWN this write was applied, but its reply was lost in a failover"
 
 void forward_init(nd_engine *e)
 {
@@ -64,163 +58,6 @@ void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to)
         deliver_error(e, to, text);
 }
 
-/* ---- the queue ---- */
-
-static bool is_guest(const forward_cmd *k) { return (k->req.to.src & SRC_REMOTE) != 0; }
-static bool is_write(const forward_cmd *k) { return (k->req.row->flags & ND_CMD_WRITE) != 0; }
-
-/* Returns the count of the queue's commands that are in the same state, or NULL if there is none. */
-static uint32_t *counter_of(const nd_engine *e, away *a, const forward_cmd *k)
-{
-    if (k->state == FORWARD_SENT)
-        return k->is_step ? &a->steps_sent : &a->sent;
-    if (k->state == FORWARD_IN_DOUBT)
-        return k->req.row == e->spread_row ? &a->txn_doubts : &a->doubts;
-    return NULL;
-}
-
-static void set_state(const nd_engine *e, away *a, forward_cmd *k, enum forward_state state)
-{
-    uint32_t *count = counter_of(e, a, k);
-    if (count)
-        --*count;
-    if (k->state == FORWARD_IN_DOUBT) /* others may have waited for it */
-        a->unsent = a->first;
-    k->state = state;
-    if ((count = counter_of(e, a, k)))
-        ++*count;
-}
-
-static void insert_behind(away *a, forward_cmd *before, forward_cmd *k)
-{
-    forward_cmd **link = before ? &before->next : &a->first;
-    k->next = *link;
-    *link = k;
-    if (!k->next)
-        a->last = k;
-}
-
-static void append_to_queue(away *a, forward_cmd *k) { insert_behind(a, a->last, k); }
-
-static void unlink_command(const nd_engine *e, away *a, forward_cmd *before, forward_cmd *k)
-{
-    set_state(e, a, k, FORWARD_QUEUED);
-    *(before ? &before->next : &a->first) = k->next;
-    if (a->last == k)
-        a->last = before;
-    if (a->unsent == k)
-        a->unsent = k->next;
-    if (a->returned == k)
-        a->returned = before;
-    if (a->cursor == k)
-        a->cursor = before;
-}
-
-static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
-{
-    unlink_command(e, &g->away, before, k);
-    request_uncount(e, &k->req);
-    return k;
-}
-
-/* A connection's scripts reach the coordinator as internal requests, so their destinations do not tell its client. */
-static uint32_t script_client_of(const nd_engine *e, const vshard_request *req)
-{
-    if (req->row != e->spread_row || req->to->src & SRC_REMOTE)
-        return 0;
-    const txn_request ask = txn_decode_request(req->argv, req->argc);
-    if (!ask.single || ask.divided || get16(ask.commands.ptr) != e->call_row->id)
-        return 0;
-    nd_arg *argv = args_decode(ask.commands.ptr + COMMAND_HEADER, CALL_FIXED);
-    const uint32_t client = call_header_of(argv).client;
-    free(argv);
-    return client;
-}
-
-bool forward_has_script_of(const nd_engine *e, uint32_t client)
-{
-    for (const forward_cmd *k = client ? e->groups[0].away.first : NULL; k; k = k->next)
-        if (k->script_client == client)
-            return true;
-    return false;
-}
-
-/* Returns a copy of the command for the queue. If memory is short, replies with an overload error and returns NULL. */
-static forward_cmd *copy_command(nd_engine *e, const vshard_request *req)
-{
-    forward_cmd *k = request_store(e, req, offsetof(forward_cmd, req));
-    if (k) {
-        k->start_ms = (uint32_t)progress_now_ms(e);
-        k->script_client = script_client_of(e, req);
-        /* A client's optimistic read is a transaction's request too, but relies on its place behind its writes. */
-        k->is_step =
-            is_transaction_step(e, req->row, req->to) && locks_request_needs_no_order(e, req->row, k->req.args);
-    }
-    return k;
-}
-
-/* Returns the command that was sent with this id, or NULL. Its predecessor becomes the queue's cursor. The search begins
- * there, as replies mostly come in the queue's order. */
-static forward_cmd *find_sent_command(away *a, uint32_t id)
-{
-    for (forward_cmd *before = a->cursor;; before = NULL) {
-        const bool is_whole_queue = !before;
-        for (forward_cmd *k = before ? before->next : a->first; k; before = k, k = k->next)
-            if (k->id == id && k->state != FORWARD_QUEUED) {
-                a->cursor = before;
-                return k;
-            }
-        if (is_whole_queue)
-            return NULL;
-    }
-}
-
-static bool is_same_client(const forward_cmd *k, const forward_cmd *other)
-{
-    const dest *a = &k->req.to, *b = &other->req.to;
-    return (k->script_client && k->script_client == other->script_client) ||
-           (a->src == b->src && a->conn == b->conn && a->gen == b->gen);
-}
-
-/* Whether two commands of one client must take effect in their order. */
-static bool are_ordered(const forward_cmd *k, const forward_cmd *later)
-{
-    const uint32_t any = k->req.row->flags | later->req.row->flags, both = k->req.row->flags & later->req.row->flags;
-    return (any & ND_CMD_WRITE) &&
-           (k->req.vshard == later->req.vshard || (any & ND_CMD_GROUP_ALL) || (both & ND_CMD_TXN));
-}
-
-/* Removes a command that has run, or may have. Its client's earlier commands can then not be sent again. */
-static forward_cmd *dequeue_as_run(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
-{
-    const bool is_clients = before && !is_guest(k) && !is_transaction_step(e, k->req.row, &k->req.to);
-    for (forward_cmd *x = g->away.first; is_clients && x != k; x = x->next)
-        if (is_same_client(x, k) && are_ordered(x, k)) {
-            x->is_refused = true;
-            g->away.has_refused |= x->state == FORWARD_QUEUED;
-        }
-    return dequeue_command(e, g, before, k);
-}
-
-/* Queues a command again that is known not to have run. It waits until it is known what became of the later ones. */
-static void return_to_queue(nd_engine *e, away *a, forward_cmd *k)
-{
-    set_state(e, a, k, FORWARD_QUEUED);
-    k->is_refused |= progress_is_overdue(e, &k->req.to, k->start_ms);
-    a->has_refused |= k->is_refused;
-    a->has_no_steps &= !k->is_step;
-    a->unsent = a->first;
-    a->term = k->is_step ? a->term : 0;
-}
-
-static void begin_doubt(nd_engine *e, away *a, forward_cmd *k)
-{
-    ND_ASSERT(k->tag && !is_guest(k));
-    set_state(e, a, k, FORWARD_IN_DOUBT);
-    k->has_question = false;
-    a->has_unasked = true;
-}
-
 /* ---- sending ---- */
 
 static uint64_t tag_for_sending(const nd_engine *e, const forward_cmd *k)
@@ -251,7 +88,7 @@ static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
         put64(q + FORWARD_PREFIX_BYTES, k->tag);
     put32(q + header, k->req.argc);
     memcpy(q + header + 4, k->req.args, k->req.n);
-    set_state(e, &g->away, k, FORWARD_SENT);
+    forward_queue_set_state(e, &g->away, k, FORWARD_SENT);
     e->m->commands_forwarded++;
 }
 
@@ -304,7 +141,7 @@ static void submit_queued_locally(nd_engine *e, group *g)
             return;
         }
         g->away.moved_ms = progress_now_ms(e);
-        submit_dequeued(e, dequeue_command(e, g, before, k));
+        submit_dequeued(e, forward_queue_remove(e, g, before, k));
     }
 }
 
@@ -316,7 +153,7 @@ static void reject_forwarded(nd_engine *e, group *g)
     for (forward_cmd *k = g->away.first; k; k = next) {
         next = k->next;
         if (is_guest(k) && k->state == FORWARD_QUEUED) {
-            dequeue_command(e, g, before, k);
+            forward_queue_remove(e, g, before, k);
             forward_reply_not_leader(e, &k->req.to);
             free(k);
         } else {
@@ -353,7 +190,7 @@ static void refuse_command_outdated_by_split(nd_engine *e, group *g, forward_cmd
     forward_cmd *before = NULL;
     for (forward_cmd *x = g->away.first; x != k; x = x->next)
         before = x;
-    dequeue_command(e, g, before, k);
+    forward_queue_remove(e, g, before, k);
     split_refuse_outdated_command(e, g, &k->req.to);
     free(k);
 }
@@ -394,7 +231,7 @@ static forward_cmd *take_commands(nd_engine *e, group *g, bool (*is_chosen)(cons
     for (forward_cmd *k = g->away.first, *before = NULL, *next; k; k = next) {
         next = k->next;
         if (is_chosen(k))
-            append_to_queue(&taken, dequeue_command(e, g, before, k));
+            forward_queue_append(&taken, forward_queue_remove(e, g, before, k));
         else
             before = k;
     }
@@ -444,12 +281,12 @@ static void abandon_commands(nd_engine *e, group *g, uint32_t member)
         next = k->next;
         const bool is_lost = is_abandoned(g, k, member);
         if (is_lost && (is_guest(k) || (is_write(k) && !k->tag))) {
-            append_to_queue(&lost, dequeue_as_run(e, g, before, k));
+            forward_queue_append(&lost, forward_queue_remove_as_run(e, g, before, k));
             continue;
         }
         if (is_lost) { /* the failover gets a whole deadline, even if the old leader was slow before it failed */
             progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
-            (k->tag ? begin_doubt : return_to_queue)(e, &g->away, k);
+            (k->tag ? forward_queue_begin_doubt : forward_queue_return)(e, &g->away, k);
         }
         before = k;
     }
@@ -486,7 +323,7 @@ static forward_cmd *new_question(nd_engine *e, const forward_cmd *k)
                      .src = SRC_LOCAL,
                      .resp = 2,
                      .patient = true};
-    return copy_command(e, &(vshard_request){e->question_row, k->req.vshard, 2, argv, &to});
+    return forward_queue_copy(e, &(vshard_request){e->question_row, k->req.vshard, 2, argv, &to});
 }
 
 static void queue_questions(nd_engine *e, away *a)
@@ -494,7 +331,7 @@ static void queue_questions(nd_engine *e, away *a)
     for (forward_cmd *k = a->first, *before = NULL; k; before = k, k = k->next)
         if (k->state == FORWARD_IN_DOUBT && !k->has_question) {
             k->has_question = true;
-            insert_behind(a, before, new_question(e, k));
+            forward_queue_insert(a, before, new_question(e, k));
         }
     a->has_unasked = a->has_no_steps = false;
     a->unsent = a->first;
@@ -557,10 +394,10 @@ void forward_reset_time_budget(nd_engine *e)
 
 void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
 {
-    forward_cmd *k = copy_command(e, req);
+    forward_cmd *k = forward_queue_copy(e, req);
     if (!k)
         return;
-    append_to_queue(&g->away, k);
+    forward_queue_append(&g->away, k);
     if (!g->away.unsent)
         g->away.unsent = k;
     g->away.guests |= is_guest(k);
@@ -574,13 +411,13 @@ void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req,
         deliver_error(e, req->to, e->texts[ND_TEXT_UNKNOWN]);
         return;
     }
-    forward_cmd *k = copy_command(e, req);
+    forward_cmd *k = forward_queue_copy(e, req);
     k->start_ms = write->start_ms;
     k->id = (uint32_t)write->tag;
     k->tag = write->tag;
     k->sent_us = write->sent_us;
-    append_to_queue(&g->away, k);
-    begin_doubt(e, &g->away, k);
+    forward_queue_append(&g->away, k);
+    forward_queue_begin_doubt(e, &g->away, k);
     forward_dispatch(e, g);
 }
 
@@ -595,8 +432,8 @@ forward_cmd *forward_set_scripts_aside(nd_engine *e)
             before = k;
             continue;
         }
-        unlink_command(e, a, before, k);
-        append_to_queue(&aside, k);
+        forward_queue_unlink(e, a, before, k);
+        forward_queue_append(&aside, k);
     }
     return aside.first;
 }
@@ -608,7 +445,7 @@ void forward_restore_scripts(nd_engine *e, forward_cmd *first)
         return;
     for (forward_cmd *k = first, *next; k; k = next) {
         next = k->next;
-        append_to_queue(a, k);
+        forward_queue_append(a, k);
         a->has_refused |= k->is_refused;
     }
     a->unsent = a->first;
@@ -625,9 +462,9 @@ void forward_on_group_split(nd_engine *e, group *parent, group *child)
         (away){.member = parent->away.member, .leader = parent->away.leader, .has_unasked = true, .has_refused = true};
     for (; k; k = next) {
         away *a = &vshard_group(e, k->req.vshard)->away;
-        uint32_t *count = counter_of(e, a, k);
+        uint32_t *count = forward_queue_counter(e, a, k);
         next = k->next;
-        append_to_queue(a, k);
+        forward_queue_append(a, k);
         a->unsent = a->first;
         a->guests |= is_guest(k);
         if (count)
@@ -660,224 +497,18 @@ void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *t
         }
         forward_cmd *k = NULL;
         if (in_order && o->to.patient && !progress_is_overdue(e, &o->to, b->start_ms))
-            k = copy_command(e, &req);
+            k = forward_queue_copy(e, &req);
         else
             deliver_error(e, &o->to, text);
         if (!k)
             continue;
         k->start_ms = b->start_ms;
         g->away.has_no_steps &= !k->is_step;
-        insert_behind(&g->away, before, k);
+        forward_queue_insert(&g->away, before, k);
         before = k;
     }
     g->away.returned = before;
     g->away.unsent = g->away.first;
-}
-
-/* ---- replies ---- */
-
-static void deliver_forwarded_reply(nd_engine *e, const forward_cmd *k, remote *from, const uint8_t *p, size_t n)
-{
-    if (from->begun.len) {
-        bytes_add(&from->begun, p, n);
-        deliver_reply(e, &k->req.to, from->begun.p, from->begun.len);
-    } else {
-        deliver_reply(e, &k->req.to, p, n);
-    }
-}
-
-static void relay_progress_notice(nd_engine *e, forward_cmd *k, uint8_t notice)
-{
-    k->start_ms = (uint32_t)progress_start_ms(e, notice);
-    k->is_slow |= notice == PROGRESS_SLOW;
-    progress_send(e, &k->req.to, notice);
-}
-
-static void redirect_to_coordinator(nd_engine *e, forward_cmd *k, const nd_arg *found)
-{
-    vshard_request req;
-    nd_arg *argv = request_load(&k->req, &req);
-    progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
-    if (progress_is_overdue(e, &k->req.to, k->start_ms))
-        deliver_error(e, &k->req.to, e->texts[ND_TEXT_DEADLINE]);
-    else
-        coordinator_submit_returned(e, &req, found);
-    free(argv);
-    free(k);
-}
-
-static bool is_unknown_error(const nd_engine *e, const nd_arg *reply)
-{
-    const char *text = e->texts[ND_TEXT_UNKNOWN];
-    return reply->len && reply->ptr[0] == '-' && reply->len == strlen(text) + 3 &&
-           !memcmp(reply->ptr + 1, text, reply->len - 3);
-}
-
-/* Takes the reply to the command behind the queue's cursor. One in doubt may still get it from the old leader. */
-static void take_reply(nd_engine *e, group *g, remote *from, forward_cmd *k, uint32_t outcome, const nd_arg *reply)
-{
-    away *a = &g->away;
-    if (is_guest(k) && outcome != ANSWERED) { /* this worker only relayed the command */
-        dequeue_command(e, g, a->cursor, k);
-        forward_reply_with_outcome(e, &k->req.to, outcome, reply->ptr, reply->len);
-        free(k);
-    } else if (outcome == NOT_LEADER || outcome == LEADS_NO_MORE) {
-        a->refused = k->term > a->refused ? k->term : a->refused;
-        return_to_queue(e, a, k);
-    } else if (outcome == NEEDS_COORDINATOR) {
-        redirect_to_coordinator(e, dequeue_command(e, g, a->cursor, k), reply);
-    } else if (k->tag && !is_guest(k) && !from->begun.len && is_unknown_error(e, reply)) {
-        if (k->state == FORWARD_SENT)
-            begin_doubt(e, a, k);
-    } else {
-        if (reply->len && reply->ptr[0] != '-') {
-            from->answered_id = k->id;
-            from->answered_ms = progress_now_ms(e);
-        }
-        deliver_forwarded_reply(e, dequeue_as_run(e, g, a->cursor, k), from, reply->ptr, reply->len);
-        free(k);
-    }
-}
-
-bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
-{
-    const uint8_t *q = p + *at;
-    if (n - *at < REPLY_PREFIX || n - *at - REPLY_PREFIX < get32(q + 12) || get32(q + 4) >= ND_VSHARDS)
-        return false;
-    const nd_arg reply = {q + REPLY_PREFIX, get32(q + 12)};
-    const uint32_t outcome = get32(q + 8);
-    *at += REPLY_PREFIX + reply.len;
-    if (outcome == TO_BE_CONTINUED) {
-        bytes_add(&from->begun, reply.ptr, reply.len);
-        return true;
-    }
-    group *g = vshard_group(e, get32(q + 4));
-    away *a = &g->away;
-    forward_cmd *k = find_sent_command(a, get32(q)); /* NULL if its client has had an error, as at its deadline */
-    if (k && outcome == ANSWERED && !from->begun.len && is_progress_notice(reply.ptr, reply.len))
-        relay_progress_notice(e, k, reply.ptr[0]);
-    else if (k)
-        take_reply(e, g, from, k, outcome, &reply);
-    remote_drop_partial_reply(from);
-    if (k && (a->sent == 0 || a->term != g->term || a->has_unasked || a->has_refused))
-        forward_dispatch(e, g);
-    return true;
-}
-
-/* Whether the receipts that an answer speaks of began before the write was sent. The age counts until now, as the answer
- * may have been under way for long. */
-static bool proves_not_applied(const forward_cmd *k, const nd_arg *answer)
-{
-    const uint64_t age_us = nd_clock_us() - k->sent_us;
-    return answer->len == 9 && answer->ptr[0] == RECEIPT_NONE && age_us + age_us / CLOCK_SLACK < get64(answer->ptr + 1);
-}
-
-static void reply_from_receipt(nd_engine *e, forward_cmd *k, const nd_arg *answer)
-{
-    const uint8_t form = answer->ptr[0];
-    const nd_arg kept = {answer->ptr + 1, answer->len - 1};
-    if (form == RECEIPT_REPLY) {
-        e->m->doubts_applied++;
-        deliver_reply(e, &k->req.to, kept.ptr, kept.len);
-    } else if (form == RECEIPT_RESULTS && (k->req.row == e->exec_row || k->req.row == e->spread_row)) {
-        vshard_request req;
-        nd_arg *argv = request_load(&k->req, &req);
-        e->m->doubts_applied++;
-        shares_reply_from_results(e, &req, answer);
-        free(argv);
-    } else {
-        e->m->doubts_unknown++;
-        deliver_error(e, &k->req.to, form == RECEIPT_NONE ? e->texts[ND_TEXT_UNKNOWN] : REPLY_LOST);
-    }
-    free(k);
-}
-
-void forward_take_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
-{
-    group *g = vshard_group(e, call_attempt(to));
-    away *a = &g->away;
-    forward_cmd *k = find_sent_command(a, (to->conn & ~CONN_CALL) | call_participant_index(to) << 31);
-    const nd_arg answer = {p, (uint32_t)n};
-    if (!k || k->state != FORWARD_IN_DOUBT)
-        return;
-    if (is_progress_notice(p, n)) {
-        relay_progress_notice(e, k, p[0]);
-        return;
-    }
-    if (!n || p[0] == '-') { /* the next tick asks again */
-        k->has_question = false;
-        return;
-    }
-    if (proves_not_applied(k, &answer)) {
-        e->m->doubts_resent++;
-        return_to_queue(e, a, k);
-    } else {
-        reply_from_receipt(e, dequeue_as_run(e, g, a->cursor, k), &answer);
-    }
-    e->went_on = true;
-    forward_dispatch(e, g);
-}
-
-/* ---- deadlines ---- */
-
-static void fail_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k, const char *text)
-{
-    (k->state == FORWARD_QUEUED ? dequeue_command : dequeue_as_run)(e, g, before, k);
-    deliver_error(e, &k->req.to, text);
-    free(k);
-}
-
-/* Returns the first command that has waited for wait_ms, or NULL, and sets *before to its predecessor. */
-static forward_cmd *first_overdue_command(const group *g, uint32_t now_ms, uint32_t wait_ms, forward_cmd **before)
-{
-    forward_cmd *k = g->away.first;
-    for (*before = NULL; k && !timeout_has_elapsed(k->start_ms, now_ms, wait_ms); k = k->next)
-        *before = k;
-    return k;
-}
-
-/* Returns when the command last came closer to its reply. `r` has the group's commands that were sent, or is NULL. */
-static uint64_t command_moved_ms(const nd_engine *e, const group *g, const remote *r, const forward_cmd *k)
-{
-    if (r) { /* the lane delivers in order, so the answer to an earlier command counts, but not that to a later one */
-        const bool follows = k->state == FORWARD_QUEUED || (int32_t)(k->id - r->answered_id) > 0;
-        return follows && r->answered_ms > r->moved_ms ? r->answered_ms : r->moved_ms;
-    }
-    if (g->leads && (g->open || g->sealed)) /* see forward_dispatch */
-        return batches_moved_ms(e, g);
-    return remotes_moved_ms(e, g->first, g->away.moved_ms);
-}
-
-static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
-{
-    const remote *in_order = g->away.sent ? remote_find_or_add(e, g->away.member) : NULL;
-    for (forward_cmd *k = g->away.first; k; k = k->next) {
-        const remote *r = k->state == FORWARD_SENT && k->is_step ? remote_find_or_add(e, k->member) : in_order;
-        /* A grace period ends with the term, as the new leader's commands wait for those sent to the old one. */
-        if (k->term != g->term && !timeout_has_elapsed(k->start_ms, now_ms, 0))
-            k->start_ms = now_ms;
-        progress_renew(e, &k->req.to, &k->start_ms, command_moved_ms(e, g, r, k));
-    }
-}
-
-void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
-{
-    /* Fail waiting commands a little before the client's own worker would time them out. */
-    uint32_t wait_ms = e->waits.timeouts.forward_ms;
-    for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++) {
-        group *g = &e->groups[i];
-        report_progress(e, g, now_ms);
-        for (forward_cmd *before, *k; (k = first_overdue_command(g, now_ms, wait_ms, &before));) {
-            const uint32_t kind = k->state == FORWARD_QUEUED ? ND_TEXT_CLUSTERDOWN
-                                  : is_write(k)              ? ND_TEXT_UNKNOWN
-                                                             : ND_TEXT_DEADLINE;
-            fail_command(e, g, before, k, kind == ND_TEXT_CLUSTERDOWN ? group_down_text(e, g) : e->texts[kind]);
-        }
-        g->away.refused = 0; /* retry a leader that refused: after a failed handover it keeps its term */
-        g->away.declined = g->away.has_no_steps = false;
-        g->away.has_unasked = g->away.doubts || g->away.txn_doubts;
-        forward_dispatch(e, g);
-    }
 }
 
 /* ---- the receiving worker: the leader or a relay ---- */
@@ -892,10 +523,10 @@ static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const vs
     const bool waits = !is_question && (a->unsent || (a->sent && (a->term != g->term || a->member != g->leader)));
     if (!takes_commands(leader) || leader == from || waits)
         return false;
-    forward_cmd *k = copy_command(e, req);
+    forward_cmd *k = forward_queue_copy(e, req);
     if (!k)
         return true;
-    append_to_queue(a, k);
+    forward_queue_append(a, k);
     a->guests = true;
     if (!is_question) {
         a->term = g->term;
@@ -990,5 +621,5 @@ void forward_free(nd_engine *e)
 {
     for (uint32_t i = 0; i < e->groups_n; i++)
         while (e->groups[i].away.first)
-            free(dequeue_command(e, &e->groups[i], NULL, e->groups[i].away.first));
+            free(forward_queue_remove(e, &e->groups[i], NULL, e->groups[i].away.first));
 }

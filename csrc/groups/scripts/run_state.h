@@ -61,7 +61,7 @@ typedef struct script_run { /* the worker keeps one, with its buffers, for all r
     char abort_error[512]; /* the error that aborted the run, whose writes must be discarded; or "" */
     list called;           /* the ids of the commands that scripts have called, until speculate_update_commandstats */
 
-    /* Of the current script; a transaction may have several: */
+    /* These fields belong to the current script. A transaction may have several. */
     const script_call *call;
     uint8_t db;               /* SELECT may have changed it */
     uint64_t time_us;         /* its TIME, or 0 */

@@ -1,0 +1,27 @@
+/* forward_queue.h: a group's queue of forwarded commands and their states. Only the files of forward.h use it. */
+#ifndef ND_FORWARD_QUEUE_H
+#define ND_FORWARD_QUEUE_H
+#include "groups/queues/forward.h"
+
+/* Whether the command came from another node. */
+static inline bool is_guest(const forward_cmd *k) { return (k->req.to.src & SRC_REMOTE) != 0; }
+static inline bool is_write(const forward_cmd *k) { return (k->req.row->flags & ND_CMD_WRITE) != 0; }
+
+/* Returns the count of the queue's commands that are in the same state, or NULL if there is none. */
+uint32_t *forward_queue_counter(const nd_engine *e, away *a, const forward_cmd *k);
+void forward_queue_set_state(const nd_engine *e, away *a, forward_cmd *k, enum forward_state state);
+void forward_queue_insert(away *a, forward_cmd *before, forward_cmd *k);
+void forward_queue_append(away *a, forward_cmd *k);
+void forward_queue_unlink(const nd_engine *e, away *a, forward_cmd *before, forward_cmd *k);
+forward_cmd *forward_queue_remove(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k);
+/* Returns a copy of the command for the queue. If memory is short, replies with an overload error and returns NULL. */
+forward_cmd *forward_queue_copy(nd_engine *e, const vshard_request *req);
+/* Returns the command that was sent with this id, or NULL. Its predecessor becomes the queue's cursor. The search begins
+ * there, as replies mostly come in the queue's order. */
+forward_cmd *forward_queue_find_sent(away *a, uint32_t id);
+/* Removes a command that has run, or may have. Its client's earlier commands can then not be sent again. */
+forward_cmd *forward_queue_remove_as_run(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k);
+/* Queues a command again that is known not to have run. It waits until it is known what became of the later ones. */
+void forward_queue_return(nd_engine *e, away *a, forward_cmd *k);
+void forward_queue_begin_doubt(nd_engine *e, away *a, forward_cmd *k);
+#endif
