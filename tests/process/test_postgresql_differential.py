@@ -255,6 +255,12 @@ def test_each_line_of_a_script_has_the_same_outcome(servers: list[str], path: Pa
         pytest.fail("\n".join(report), pytrace=False)
 
 
+def test_the_remainder_of_wide_numerics_is_exact(servers: list[str]) -> None:
+    wide = "12345678901234567.89::numeric(38, 2)"
+    values = f"{wide} % 0.007", f"mod({wide}, 0.007)", f"10.125 % ({wide} - 12345678901234565)", f"{wide} % 0.000"
+    assert differences(servers, [f"SELECT {value}" for value in values], exactly=True) == {}
+
+
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
 def test_random_numeric_expressions_are_exact(servers: list[str], seed: int) -> None:
     assert differences(servers, [*numeric_script(seed, 25)], exactly=True) == {}

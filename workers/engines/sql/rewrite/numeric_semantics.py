@@ -113,6 +113,9 @@ def rewrite_call(node: Node, name: str, arguments: list[Node], kinds: list[SqlTy
         for value in arguments if {*kinds} == {SMALLINT, INTEGER} else ():  # duckdb would narrow a constant
             replace_node(value, cast_to(value, INTEGER))
         return node
+    if name in ("%", "mod") and (common := wide_common_type(kinds)):  # duckdb would divide floats
+        for value in arguments:
+            replace_node(value, cast_to(value, common))
     if name == "//":
         return _rewrite_division(arguments[0], arguments[1], one, other)
     return (name == "*" and _rewrite_multiplication(arguments[0], arguments[1], one, other)) or node
