@@ -18,14 +18,15 @@ from tests.sim.world import Violation, World
 
 ROOT = Path(__file__).resolve().parents[2]
 STEPS = 12_000
+TRANSACTION_STEPS = 16_000  # their clients wait for the outcome in a failover, and so send fewer requests
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", specs.names())
 def test_a_run_of_every_spec(name: str) -> None:
-    seed = 7 if specs.load(name).transactions else SEED  # `--swarm` tries others for these
-    print(f"python -m tests.sim --spec {name} --seed {seed} --steps {STEPS}")
-    result = run(specs.load(name), seed, STEPS)
+    seed, steps = (7, TRANSACTION_STEPS) if specs.load(name).transactions else (SEED, STEPS)  # `--swarm` tries others
+    print(f"python -m tests.sim --spec {name} --seed {seed} --steps {steps}")
+    result = run(specs.load(name), seed, steps)
     assert not result.failure
     assert result.operations > 100
     assert not result.undecided
