@@ -88,7 +88,8 @@ static void send_to_coordinator(nd_engine *e, const submission *it, const txn_sh
 static void enqueue_for_script_batch(nd_engine *e, const submission *it)
 {
     command c;
-    if (it->ask->single && next_command(e, it->ask, &(size_t){0}, &c) && is_script(&c))
+    size_t at = 0;
+    if (it->ask->single && next_command(e, it->ask, &at, &c) && is_script(&c))
         distributed_submit_script(e, c.argv, c.argc, it->to);
     else
         distributed_submit_transaction(e, it->ask, it->to);

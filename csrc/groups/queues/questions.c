@@ -123,8 +123,9 @@ static void send_answers(nd_engine *e, receipt_search *searches, uint32_t n)
     receipts_find(e, searches, n);
     for (const receipt_search *s = searches; s < searches + n; s++) {
         question *q = s->owner;
+        const uint8_t form = (uint8_t)s->found.form;
         answer.len = 0;
-        bytes_add(&answer, &(uint8_t){(uint8_t)s->found.form}, 1);
+        bytes_add(&answer, &form, 1);
         if (s->found.form == RECEIPT_NONE)
             bytes_add(&answer, &(uint64_t){receipts_complete_for_us(e, s->vshard)}, 8);
         else

@@ -21,8 +21,10 @@ batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest 
 void batch_member_add_watched_vshards(batch_member *m)
 {
     for (size_t at = 0; at < m->ask.watches.len;) {
+        uint64_t mark;
         uint32_t vshard;
-        next_watch(&m->ask, &at, &(uint64_t){0}, &vshard, &(int){0});
+        int existed;
+        next_watch(&m->ask, &at, &mark, &vshard, &existed);
         bit_set(m->vshards.bits, vshard);
     }
 }
