@@ -185,7 +185,7 @@ void peer_forward(nd_engine *e, uint32_t worker, const vshard_request *req)
     q[12] = req->to->resp;
     q[13] = (uint8_t)(req->to->tls | req->to->patient << 1);
     memcpy(q + 14, &req->row->id, 2);
-    memcpy(q + 16, &(uint16_t){(uint16_t)req->vshard}, 2);
+    put16(q + 16, (uint16_t)req->vshard);
     memcpy(q + 18, &req->to->stale, 2);
     memcpy(q + COMMAND_PREFIX, &req->argc, 4);
     q += COMMAND_PREFIX + 4;

@@ -78,7 +78,8 @@ static void end_grace_period_if_stalled(nd_engine *e, txn_batch *b)
 static bool try_divide_element_move(nd_engine *e, batch_member *m)
 {
     command c;
-    if (!m->ask.single || !next_command(e, &m->ask, &(size_t){0}, &c) || !needs_workspace(&c))
+    size_t at = 0;
+    if (!m->ask.single || !next_command(e, &m->ask, &at, &c) || !needs_workspace(&c))
         return false;
     m->is_move = element_move_parse(&c, &m->move);
     m->needs_space = (c.row->flags & ND_CMD_DENYOOM) != 0;

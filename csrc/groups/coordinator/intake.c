@@ -45,8 +45,9 @@ typedef struct submission {
 static nd_arg found_key_of(nd_engine *e, const txn_request *asked)
 {
     command c;
+    size_t at = 0;
     const bool has_one =
-        asked->single && next_command(e, asked, &(size_t){0}, &c) && is_script(&c) && call_header_of(c.argv).found_n;
+        asked->single && next_command(e, asked, &at, &c) && is_script(&c) && call_header_of(c.argv).found_n;
     return has_one ? c.argv[c.argc - 1] : (nd_arg){(const uint8_t *)"", 0};
 }
 

@@ -124,10 +124,11 @@ static void send_answers(nd_engine *e, receipt_search *searches, uint32_t n)
     for (const receipt_search *s = searches; s < searches + n; s++) {
         question *q = s->owner;
         const uint8_t form = (uint8_t)s->found.form;
+        const uint64_t complete_us = receipts_complete_for_us(e, s->vshard);
         answer.len = 0;
         bytes_add(&answer, &form, 1);
         if (s->found.form == RECEIPT_NONE)
-            bytes_add(&answer, &(uint64_t){receipts_complete_for_us(e, s->vshard)}, 8);
+            bytes_add(&answer, &complete_us, 8);
         else
             bytes_add(&answer, s->found.reply.ptr, s->found.reply.len);
         deliver_reply(e, &q->to, answer.p, answer.len);
