@@ -43,7 +43,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "steps-wait-for-the-backlog": Mutation(
         "lock requests wait for room in a backlog that their own transactions fill",
         ("overload",),
-        ((LOCKS, "if (postpone_step_for_checkpoint(e, req->to))", "if (e->gathered_bytes > e->gather_max)"),),
+        ((LOCKS, "postpone_step_for_checkpoint(e, req->to))", "e->gathered_bytes > e->waits.backlog.gather_max)"),),
     ),
     "nobody-asks": Mutation(
         "nobody asks about a lock that stays open",
