@@ -49,11 +49,12 @@ def judge(own: int, reports: Mapping[int, ReplicaHashes], voters: Collection[int
     return Verdict(Outcome.DISPUTED, disputed) if disputed else Verdict(Outcome.UNKNOWN)
 
 
-def all_agree(own: int, reports: Mapping[int, ReplicaHashes], voters: Collection[int]) -> bool:
-    """Whether every voter has had the hash of the member `own` at one index."""
+def all_agree(own: int, reports: Mapping[int, ReplicaHashes], voters: Collection[int], since: int = 0) -> bool:
+    """Whether every voter has had the hash of the member `own` at one index, from `since` on."""
     mine = reports[own]
     alike = {member: one.by_index for member, one in reports.items() if one.vshards == mine.vshards}
-    return any(all(alike.get(voter, {}).get(at) == value for voter in voters) for at, value in mine.by_index.items())
+    hashes = ((at, value) for at, value in mine.by_index.items() if at >= since)
+    return any(all(alike.get(voter, {}).get(at) == value for voter in voters) for at, value in hashes)
 
 
 class Difference(NamedTuple):
@@ -65,13 +66,15 @@ class Difference(NamedTuple):
 
 def judge_again(own: int, reports: Mapping[int, ReplicaHashes], voters: Collection[int], known: Difference) -> Verdict:
     """As `judge`, once a difference is known. An earlier agreement does not end it. A member that has installed a
-    snapshot since then is a copy of one side, so it counts only to agree when the others leave no dispute."""
+    snapshot since then is a copy of one side, so it counts only once all parties that still vote agree."""
     independent = {
         member: one
         for member, one in reports.items()
         if member == own or one.installed_at in (0, known.installed_at.get(member))
     }
     verdict = judge(own, independent, voters)
-    if verdict.outcome is Outcome.UNKNOWN and (of_all := judge(own, reports, voters)).outcome is Outcome.AGREES:
-        verdict = of_all
+    parties = [voter for voter in voters if voter in known.installed_at]
+    if verdict.outcome is Outcome.UNKNOWN and all_agree(own, reports, parties, known.at):
+        of_all = judge(own, reports, voters)
+        verdict = of_all if of_all.outcome is Outcome.AGREES else verdict
     return Verdict(Outcome.UNKNOWN) if verdict.outcome is Outcome.AGREES and verdict.at < known.at else verdict

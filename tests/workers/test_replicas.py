@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from nodedb_node.multiraft import replica as life
-from nodedb_node.multiraft.comparison import Outcome, ReplicaHashes, judge
+from nodedb_node.multiraft.comparison import Difference, Outcome, ReplicaHashes, judge, judge_again
 from nodedb_node.multiraft.replica import Event, Replica, State
 from nodedb_node.native.move import write_group_header
 from nodedb_node.raft.messages import ConfigChange
@@ -36,6 +36,10 @@ class ComparingShard(Shard):
         for other in self.shards.running.values():
             self._post(other.member, lambda to: to.comparison.on_report(self.member, self.comparison.report))
         super().tick()
+
+    def close(self):
+        self.comparison._records._writer.shutdown()  # virtual time does not wait for the thread
+        super().close()
 
     @property
     def state(self):
@@ -106,6 +110,22 @@ def test_only_a_majority_at_the_same_index_and_range_outvotes(second, third, vot
     others = {2: ReplicaHashes(0, 8, second), 3: ReplicaHashes(0, 8, third)}
     assert judge(1, {1: ReplicaHashes(0, 8, {5: 1, 9: 1})} | others, voters).outcome is outcome
     assert judge(1, {1: ReplicaHashes(0, 4, {5: 1, 9: 1})} | others, voters).outcome is Outcome.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("opponent", "voters", "outcome"),
+    [
+        (None, (1, 2, 3), Outcome.UNKNOWN),
+        (ReplicaHashes(0, 8, {8: 2}), (1, 2, 3), Outcome.UNKNOWN),
+        (ReplicaHashes(0, 8, {9: 2}), (1, 2, 3), Outcome.DISPUTED),
+        (ReplicaHashes(0, 8, {9: 1}, installed_at=8), (1, 2, 3), Outcome.AGREES),
+        (None, (1, 3), Outcome.AGREES),
+    ],
+)
+def test_a_copy_ends_no_dispute_while_the_opponent_is_silent(opponent, voters, outcome):
+    reports = {1: ReplicaHashes(0, 8, {9: 1}), 3: ReplicaHashes(0, 8, {9: 1}, installed_at=7)}
+    reports |= {2: opponent} if opponent else {}
+    assert judge_again(1, reports, voters, Difference(6, {1: 0, 2: 0})).outcome is outcome
 
 
 def test_a_replica_that_differs_is_saved_and_refilled_only_once(three):
@@ -195,11 +215,13 @@ def test_a_copy_that_is_made_during_a_dispute_does_not_decide_it(three):
     for restarted in ((), (3,), (1, 2)):
         restart(three, *restarted)
         assert [(three[n].state, three[n].metrics.replicas_differing) for n in (1, 2)] == [(State.LIVE, 1)] * 2
+    three.crash(2)
+    restart(three, 1)
+    assert three[1].metrics.replicas_differing == 1
 
 
 def restart(shards, *numbers):
     for number in numbers:
-        shards[number].comparison._records._writer.shutdown()
         shards.crash(number)
         shards.start(number)
     let_pass(shards, 200)
