@@ -277,8 +277,8 @@ def test_the_panel_shows_a_key_as_text_and_only_to_its_readers(node, tmp_path):
 def test_an_older_go_redis_gets_only_the_client_fields_that_it_knows(ask, watcher, library, version, last_field):
     ask("CLIENT", "SETINFO", "LIB-NAME", library)
     ask("CLIENT", "SETINFO", "LIB-VER", version)
-    watcher("GET", "secret:1")
-    (entry,) = wait_for(lambda: ask("ACL", "LOG", 1), "the denial", 60)
+    watcher("GET", key := b"secret:" + version.encode())
+    (entry,) = wait_for(lambda: [one for one in ask("ACL", "LOG", 128) if key in one], "the denial", 60)
     for line in ask("CLIENT", "INFO"), entry[entry.index(b"client-info") + 1]:
         assert line.split()[-1].startswith(last_field + b"=")
 
