@@ -51,6 +51,9 @@ class Rows:
     def do_hmget(self, key, *fields):
         return list(map(self.hashes.get(key, {}).get, fields))
 
+    def do_pexpire(self, key, _milliseconds):
+        assert key in self.hashes
+
     def do_get(self, key):
         return None  # Only RENAME writes a string.
 
@@ -112,7 +115,7 @@ class MemoryStore:
     """A connection to in-memory rows. `before_commit` may disturb a commit, and may override its outcome."""
 
     def __init__(self, rows):
-        self.rows, self.watched, self.round_trips = rows, None, 0
+        self.rows, self.watched, self.round_trips = rows, {}, 0
         self.before_commit = lambda commit: None
         self.is_full = lambda: False  # Whether the node is above maxmemory.
         self.cells_read = 0
@@ -127,16 +130,22 @@ class MemoryStore:
 
     def _run(self, name, *arguments):
         if name == b"WATCH":
-            self.watched = arguments[0], self.rows.anchors.get(arguments[0])
+            self.watched |= self._copy_values(arguments)
+        elif name == b"UNWATCH":
+            self.watched = {}
         return None if name in (b"WATCH", b"UNWATCH") else self.rows.run(name, *arguments)
 
+    def _copy_values(self, keys):
+        return {key: self.rows.anchors.get(key) or dict(self.rows.hashes.get(key, {})) for key in keys}
+
     def transact(self, commands):
-        (key, seen), self.watched = self.watched, None
+        seen, self.watched = self.watched, {}
+        assert seen
         if self.is_full() and any(command[0] in (b"HSET", b"XADD") for command in commands):
             raise StoreError("OOM command not allowed")
 
         def commit():
-            if self.rows.anchors.get(key) != seen:
+            if self._copy_values(seen) != seen:
                 return CommitOutcome.CONFLICT
             self.execute(commands)
             return CommitOutcome.COMMITTED
@@ -147,7 +156,7 @@ class MemoryStore:
 class Work:
     """A job that calls a function of the graph, and keeps its result."""
 
-    creates = True
+    creates, receipt = True, None
 
     def __init__(self, function):
         self.function = function

@@ -17,6 +17,7 @@ from tests.process.cluster import three_nodes
 from tests.process.node import Node, node, wait_for
 from tests.process.test_upgrade import version
 from tests.seeds import run_seed
+from tools.drilling.exact_clients import GRAPH_WRITE, EngineClient, RunningClients
 from tools.drilling.graphs import GRAPH, GraphClients
 from tools.support import live
 from tools.support.cluster import run_verb
@@ -371,10 +372,10 @@ def test_a_cluster_keeps_a_graph_whole_through_splits_new_leaders_and_deaths(tmp
             goal = clients.done["graph audits"] + 6
             wait_for(lambda: clients.done["graph audits"] >= goal or clients.strange, "the clients to go on", 120)
 
-        def home():
+        def home(graph=GRAPH):
+            vshard = home_vshard(graph.encode())
             return next(row for row in cluster.overview(1).groups if row.vshards[0] <= vshard <= row.vshards[1])
 
-        vshard = home_vshard(GRAPH.encode())
         wait_for(lambda: cluster.overview(1).status.settled, "placement to settle", 90)
         clients.start()
         try:
@@ -392,6 +393,17 @@ def test_a_cluster_keeps_a_graph_whole_through_splits_new_leaders_and_deaths(tmp
             clients.stop()
         clients.read_all()
         assert clients.strange == [] and clients.done["graph transfers"] > 0
+
+        cluster.spawn(leader)
+        wait_for(lambda: not cluster.missing() and cluster.leaders_are_balanced(), "the node to be back", 120)
+        leader = cluster.places(cluster.document(1))[wait_for(lambda: home("counters").leader, "a leader")]
+        exact = [EngineClient(GRAPH_WRITE, cluster.port(other)) for other in [*cluster.numbers] * 4 if other != leader]
+        with RunningClients(exact):
+            wait_for(lambda: all(len(one.waits) > 3 for one in exact), "the first writes", 120)
+            cluster.signal(leader, signal.SIGKILL)
+            goal = max(len(one.waits) for one in exact) + 3
+            wait_for(lambda: all(len(one.waits) > goal for one in exact), "the writes after the kill", 120)
+        assert not [one.errors for one in exact if one.errors]
 
 
 def test_a_few_reads_start_no_further_process(tmp_path):

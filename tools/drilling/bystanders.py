@@ -13,7 +13,8 @@ from contextlib import closing
 from functools import partial
 from typing import NamedTuple
 
-from tools.drilling.exact_clients import REQUESTS, WRONG_REPLY, NodeClient
+from tools.drilling.exact_clients import ENGINE_COUNTERS, REQUESTS, WRONG_REPLY, EngineClient, NodeClient
+from tools.drilling.queries import send_with_retries
 from tools.drilling.threads import ClientThreads
 
 THINK_S = 0.1
@@ -44,13 +45,17 @@ class Fault(NamedTuple):
 class Bystanders(ClientThreads):
     """One connection of each kind at each node."""
 
-    def __init__(self, ports: Mapping[int, int], tags: Sequence[bytes]) -> None:
-        """`ports` has the shared port of each node, and `tags` a hash tag in each group."""
+    def __init__(self, ports: Mapping[int, int], tags: Sequence[bytes], engines: Sequence[str]) -> None:
+        """`ports` has the shared port of each node, `tags` a hash tag in each group, and `engines` the kinds of
+        ENGINE_COUNTERS to use."""
+        for kind in engines:
+            send_with_retries(ports[1], [ENGINE_COUNTERS[kind].setup])
+        kinds = [*REQUESTS, *engines]
         self.done = Counter[str]()
         self._tags = tags
         self._failures: list[Failure] = []
         self._faults: list[Fault] = []
-        super().__init__(partial(self._run, node, port, kind) for node, port in ports.items() for kind in REQUESTS)
+        super().__init__(partial(self._run, node, port, kind) for node, port in ports.items() for kind in kinds)
 
     def judge(self, fault: Fault, description: str) -> None:
         """Checks the errors up to the end of this fault."""
@@ -65,7 +70,8 @@ class Bystanders(ClientThreads):
         while not self._stopping.wait(THINK_S):
             began_s = time.monotonic()
             try:
-                with closing(NodeClient(kind, port, self._tags)) as client:
+                client = NodeClient(kind, port, self._tags) if kind in REQUESTS else EngineClient(kind, port)
+                with closing(client):
                     while not self._stopping.wait(THINK_S):
                         began_s = time.monotonic()
                         if error := client.request():

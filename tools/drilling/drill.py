@@ -99,7 +99,7 @@ from tools.drilling import operators as operator_drill
 from tools.drilling import queues as queue_drill
 from tools.drilling.array_writers import ArrayWriters
 from tools.drilling.bystanders import Bystanders, Fault
-from tools.drilling.exact_clients import hash_tag_in
+from tools.drilling.exact_clients import GRAPH_WRITE, SQL_WRITE, hash_tag_in
 from tools.drilling.graphs import GraphClients
 from tools.drilling.histories import HistoryClients, NonLinearizableHistory, check_linearizability, now_us
 from tools.drilling.metrics import MetricClients
@@ -557,12 +557,14 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     trackers = TrackingClients(shared, TRACKERS if options.fault == "mixed" else 0, seed)
     queries = QueryClients(shared, QUERYING if options.queries else 0, seed)
     arrays = ArrayWriters(shared, ARRAY_WRITERS if options.fault == "mixed" and not options.no_arrays else 0, seed)
-    graphs = GraphClients(shared, GRAPH_CLIENTS if options.fault == "mixed" and not options.no_graphs else 0, seed)
+    writes_graphs = options.fault == "mixed" and not options.no_graphs
+    graphs = GraphClients(shared, GRAPH_CLIENTS if writes_graphs else 0, seed)
     metrics = MetricClients([cluster.port(node, 1) for node in cluster.numbers], int(options.fault == "mixed"), seed)
     both_ports = [(cluster.port(node), cluster.port(node, SQL_PORT_OFFSET)) for node in cluster.numbers]
     sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed)
     tags = [hash_tag_in(row.vshards[0]) for row in cluster.overview(1).groups]
-    bystanders = Bystanders(dict(zip(cluster.numbers, shared, strict=True)), tags)
+    counters = [GRAPH_WRITE] * writes_graphs + [SQL_WRITE] * writes_sql(options)
+    bystanders = Bystanders(dict(zip(cluster.numbers, shared, strict=True)), tags, counters)
     engines = searches, queries, arrays, graphs, sql_writers, metrics
     everyone = clients, bystanders, transfers, readers, trackers, *engines
     run = Drill(cluster, seed)

@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from nodedb_node.routing.table import vshard_of_slot
 from tools.drilling.threads import ClientThreads
@@ -19,6 +19,7 @@ PLAIN = "a plain write"
 WRONG_REPLY = "a wrong reply"
 CONSUMERS = ("BLPOP", "BLMOVE", "XREADGROUP")
 INCREMENT_BOTH = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
+UPSERT = "INSERT INTO exact VALUES ({}, 1) ON CONFLICT (id) DO UPDATE SET n = exact.n + 1 RETURNING n"
 
 Command = tuple[bytes | str | int, ...]
 Request = Callable[[bytes, bytes, int], tuple[list[Command], Reply]]
@@ -93,6 +94,51 @@ class NodeClient(Client):
         if error:
             self._take_new_keys()  # the values of the present ones are uncertain
         return error
+
+    def close(self) -> None:
+        self._link.close()
+
+
+class EngineCounter(NamedTuple):
+    """A counter that an engine keeps for each client."""
+
+    setup: Command
+    increment: Callable[[int], Command]  # by the counter's number
+    value_in: Callable[[Any], Reply]  # of the increment's reply
+
+
+GRAPH_WRITE, SQL_WRITE = "a graph write", "an SQL write"
+ENGINE_COUNTERS = {
+    GRAPH_WRITE: EngineCounter(
+        ("GRAPH.QUERY", "counters", "RETURN 1"),
+        lambda n: ("GRAPH.QUERY", "counters", f"MERGE (c:C {{id: {n}}}) SET c.n = coalesce(c.n, 0) + 1 RETURN c.n"),
+        lambda reply: reply[1][0][0],
+    ),
+    SQL_WRITE: EngineCounter(
+        ("SQL", "CREATE TABLE IF NOT EXISTS exact (id int PRIMARY KEY, n int)"),
+        lambda n: ("SQL", UPSERT.format(n)),
+        lambda reply: reply[1][0],
+    ),
+}
+
+
+class EngineClient(Client):
+    """Increments a counter of its own in a graph or a table."""
+
+    _numbers = itertools.count()
+
+    def __init__(self, kind: str, port: int) -> None:
+        super().__init__(kind)
+        self._link, self._counter = Connection(port, REPLY_S), ENGINE_COUNTERS[kind]
+        self._number, self._sent = next(self._numbers), 0
+
+    def request(self) -> str:
+        self._sent += 1
+        reply = self._link.call(*self._counter.increment(self._number))
+        if not isinstance(reply, ErrorReply):
+            return "" if self._counter.value_in(reply) == self._sent else WRONG_REPLY
+        self._number, self._sent = next(self._numbers), 0
+        return str(reply)
 
     def close(self) -> None:
         self._link.close()

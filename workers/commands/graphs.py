@@ -29,8 +29,8 @@ ROWS = (
         function="nd_graph_get", keys="RO access", more_flags=Flag.INTERNAL | Flag.SIDECAR | Flag.LEADER),
     row("nd.graph.set", 941, 3, "write fast", "1.0.0", "Internal: replaces the anchor of a graph.",
         function="nd_graph_set", keys="RW update", more_flags=Flag.INTERNAL | Flag.SIDECAR),
-    row("nd.graph.hset", 1010, -4, "write fast", "1.0.0", "Internal: HSET that undoes a write, also above maxmemory.",
-        function="hset", keys="RW update", more_flags=Flag.INTERNAL | Flag.SIDECAR, level=9),
+    row("nd.graph.hset", 1010, -4, "write fast", "1.0.0", "Internal: HSET for undoing and receipts, above maxmemory.",
+        function="hset", keys="RW update", more_flags=Flag.INTERNAL | Flag.SIDECAR | Flag.LEADER, level=9),
     row("nd.graph.xadd", 1011, -5, "write fast", "1.0.0", "Internal: XADD that undoes a write, also above maxmemory.",
         function="xadd", keys="RW update", more_flags=Flag.INTERNAL | Flag.SIDECAR, level=9),
 )

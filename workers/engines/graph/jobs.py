@@ -13,6 +13,7 @@ from workers.engines.graph.cypher.query import prepare
 from workers.engines.graph.host import QueryHost
 from workers.engines.graph.model import Constraint, EntityKind, GraphError, Index
 from workers.engines.graph.storage.graph import StoredGraph
+from workers.engines.graph.storage.receipts import Receipt
 from workers.engines.graph.wire import ChangeConstraint, Configure, Load, Mode, RunQuery
 
 LOAD_TIMEOUTS = 10  # GRAPH.BULK has no TIMEOUT option, so it may take this many times as long as a query.
@@ -40,6 +41,7 @@ class Job:
     ) -> None:
         self.host, self.writes, self.creates, self._work = host, writes, creates, work
         self.check_deadline = host.check_deadline
+        self.receipt: Receipt | None = None
         self.began: float | None = None  # The monotonic time at which the job first ran.
         self.missing_indexes: list[Index] = []  # The indexes that the last run requested but did not create.
         # CREATE INDEX sets this if steps remain. It returns the reply to send after them.

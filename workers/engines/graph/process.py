@@ -41,6 +41,7 @@ from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.copying import GraphCopy
 from workers.engines.graph.storage.graph import StoredGraph
 from workers.engines.graph.storage.journal import TrimmedError
+from workers.engines.graph.storage.receipts import Receipt
 from workers.engines.graph.storage.store import read_anchor
 from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
 from workers.engines.graph.storage.writer import Writer
@@ -100,13 +101,16 @@ class Process:
     # ---- on the event loop ----
 
     def _handle_request(self, body: bytes) -> Any:
-        match request := _decode(body):
+        request, receipt = _decode(body), None
+        if isinstance(request, wire.ForwardedWrite):
+            request, receipt = request.work, request.receipt
+        match request:
             case wire.RunQuery():
-                return self._run_query(request)
+                return self._run_query(request, receipt)
             case wire.ChangeConstraint():
-                return self._queue_write(request.name, jobs.constraint_job(request, self._settings))
+                return self._queue_write(request.name, jobs.constraint_job(request, self._settings), receipt)
             case wire.Load():
-                return self._queue_write(request.name, jobs.load_job(request, self._settings))
+                return self._queue_write(request.name, jobs.load_job(request, self._settings), receipt)
             case wire.TakeBack():
                 is_writing = request.name in self._queues  # A write that is still running must not be rolled back.
                 return b"" if is_writing else self._queue_write(request.name, jobs.empty_job(self._settings))
@@ -114,7 +118,7 @@ class Process:
                 self._tasks.start(self._deferred.run_in_background(request.name))
                 return None
             case wire.Delete():
-                return self._run_for_reply(self._readers, self._delete_graph, request.name)
+                return self._run_for_reply(self._readers, self._delete_graph, request.name, receipt)
             case wire.Copy() | wire.CopyPartitioned():
                 return self._run_for_reply(self._writers, self._copy_graph, request)
             case wire.MeasureMemory():
@@ -162,7 +166,7 @@ class Process:
         pool.submit(run)
         return future
 
-    async def _run_query(self, request: wire.RunQuery) -> bytes:
+    async def _run_query(self, request: wire.RunQuery, receipt: Receipt | None) -> bytes:
         job: Job | bytes
         if len(request.text) > SHORT_TEXT_BYTES:
             job = await self._run_for_reply(self._readers, jobs.query_job, request, self._settings)
@@ -182,7 +186,7 @@ class Process:
             )
             if reply is None and request.mode in (wire.Mode.READ_ONLY, wire.Mode.EXPLAIN):
                 return replies.error(EMPTY_KEY)
-            reply = reply or await self._queue_write(request.name, job)  # Any GRAPH.QUERY creates the graph.
+            reply = reply or await self._queue_write(request.name, job, receipt)  # Any GRAPH.QUERY creates the graph.
             if job.deferred_reply is None or reply.startswith(b"-"):
                 return reply
             timeout_ms = request.timeout_ms or jobs.LOAD_TIMEOUTS * self._settings.timeout_ms
@@ -200,7 +204,8 @@ class Process:
         reply = await self._run_for_reply(self._readers, self._run_read_query, name, jobs.memory_job(self._settings))
         return reply or replies.error(EMPTY_KEY)
 
-    def _queue_write(self, name: bytes, job: Job) -> asyncio.Future[bytes]:
+    def _queue_write(self, name: bytes, job: Job, receipt: Receipt | None = None) -> asyncio.Future[bytes]:
+        job.receipt = receipt
         future: asyncio.Future[bytes] = self._loop.create_future()
         if name not in self._queues:
             self._queues[name] = deque()
@@ -300,9 +305,9 @@ class Process:
                 StoredGraph(UncommittedChanges(view), host.check_deadline), step.request, host
             )
 
-    def _delete_graph(self, name: bytes) -> bytes:
+    def _delete_graph(self, name: bytes, receipt: Receipt | None) -> bytes:
         uid = lifetime.delete_graph(
-            self._thread_connection(), name, QueryHost(self._settings.timeout_ms, 0).check_deadline
+            self._thread_connection(), name, QueryHost(self._settings.timeout_ms, 0).check_deadline, receipt, wall_ms
         )
         if uid is None:
             raise GraphError(EMPTY_KEY)

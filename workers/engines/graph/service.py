@@ -2,7 +2,8 @@
 
 Requests go to the process beside the graph's home: writes to its leader's, so that they share commits, and reads to
 this node's, until this worker has enough of them for a process of its own. That only saves work: any process may read
-and write. Invariant: a write whose reply is lost gets UNKNOWN, and is never sent again. Does I/O: it waits.
+and write. Invariant: a write whose reply is lost runs again only if its receipt shows that it was not applied.
+Does I/O: it waits.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import asyncio
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, ClassVar
 
 import msgspec
@@ -21,6 +23,7 @@ from nodedb_node.membership import levels
 from nodedb_node.partition import worker_of_vshard
 from workers import resp
 from workers.engines.graph import registry, wire
+from workers.engines.graph.forwarding import UnavailableError, WriteForwarder
 from workers.engines.graph.maintenance import GraphMaintenance
 from workers.engines.graph.storage.layout import home_vshard, is_draft_name
 from workers.engines.graph.wire import AskGraphs, Phase, Piece
@@ -37,10 +40,6 @@ BUSY_S, PERIOD_S = 2.0, 10.0  # A worker that waits so long in one period for ot
 UNREACHED = "cannot be reached"  # This text in an error means that the request was never sent to the other node.
 LIST_QUERIES = msgspec.msgpack.encode(wire.ListQueries())
 FORGOTTEN = "TRYAGAIN the worker that ran the query has restarted: try again"
-
-
-class UnavailableError(Refused):
-    """The request never reached the graph process, so it had no effect."""
 
 
 @dataclass
@@ -67,6 +66,7 @@ class GraphService:
             host, "workers.engines.graph", "graph", BASE_BYTES, self.settings, self._on_process_request
         )
         self._maintenance = GraphMaintenance(host, peers, self._process, self._configured_link, maxmemory)
+        self._forwarder = WriteForwarder(self._call_vshard)
         self._told: tuple[Link, wire.Conditions] | None = None
         self._tickets: dict[bytes, ForwardedRequest] = {}
         self._requests = self._errors = 0
@@ -124,11 +124,25 @@ class GraphService:
         )
         route = self._host.page.routes()[home_vshard(work.name)] if may_write and not is_new else None
         if route is not None and route.serving and (route.node, route.worker) != self._own:
+            if route.node != self._own[0] and self.cluster_apply_level >= levels.RECEIPTS:
+                return await self._write_at_other_node(route.node, int(route.worker), work)
             try:
                 return await self._run_remote(route.node, int(route.worker), work)
             except UnavailableError:
                 return await self._run_local(work)
         return await (self._run_local(work) if may_write or self._process.starts else self._read_at_home(work))
+
+    async def _write_at_other_node(self, node: int, worker: int, work: wire.Work) -> bytes:
+        """Runs a write beside the home's leader, or here if that node has not applied it."""
+
+        def is_replaced() -> bool:
+            route = self._host.page.routes()[home_vshard(work.name)]
+            return route.serving and route.node != node
+
+        if not isinstance(work, wire.Write):  # A copy shares no commit with other writes.
+            return await self._run_local(work)
+        reply = await self._forwarder.run(work, partial(self._run_remote, node, worker), is_replaced)
+        return reply or await self._run_local(work)
 
     async def _read_at_home(self, work: wire.Work) -> bytes:
         """Runs a read of a worker that has had no process so far."""
@@ -173,7 +187,7 @@ class GraphService:
         reply: bytes = await link.call(work, bytes)
         return reply
 
-    async def _run_remote(self, node: int, worker: int, work: wire.Work | wire.ListQueries) -> bytes:
+    async def _run_remote(self, node: int, worker: int, work: wire.ToProcess) -> bytes:
         ticket, share, request = secrets.token_bytes(12), Share(node, worker, b""), msgspec.msgpack.encode(work)
 
         async def ask(phase: Phase, data: bytes) -> Piece:

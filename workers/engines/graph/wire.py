@@ -9,6 +9,7 @@ import enum
 
 from msgspec import Struct
 
+from workers.engines.graph.storage.receipts import Receipt
 from workers.sidecar.wire import Share
 
 
@@ -91,6 +92,16 @@ class MeasureMemory(Message, frozen=True):
     name: bytes
 
 
+Write = RunQuery | ChangeConstraint | Load | Delete
+
+
+class ForwardedWrite(Message, frozen=True):
+    """Runs another node's write, and commits its receipt with it. Reply: that of `work`."""
+
+    work: Write
+    receipt: Receipt
+
+
 class ListQueries(Message, frozen=True):
     """Lists the running and waiting queries. Reply: a list of QueryState, as MessagePack."""
 
@@ -144,8 +155,8 @@ class ProcessMetrics(Struct, frozen=True, array_like=True):
     write_ns: dict[int, int] = {}  # The CPU time of writes since that request, by the graph's home vShard.
 
 
-Work = RunQuery | ChangeConstraint | Load | Delete | Copy | CopyPartitioned | MeasureMemory | Step
-ToProcess = Configure | Conditions | Work | ListQueries | Sweep | TakeBack | RunDeferred | Measure
+Work = Write | Copy | CopyPartitioned | MeasureMemory | Step
+ToProcess = Configure | Conditions | Work | ForwardedWrite | ListQueries | Sweep | TakeBack | RunDeferred | Measure
 
 
 # ---- to the worker ----

@@ -18,9 +18,10 @@ import msgspec
 from msgspec.structs import replace
 
 from nodedb_node.membership import levels
-from workers.engines.graph.model import EMPTY_KEY, PART_NODES, GraphError
+from workers.engines.graph.model import EMPTY_KEY, PART_NODES, UNKNOWN_OUTCOME, GraphError
 from workers.engines.graph.storage import journal, layout
 from workers.engines.graph.storage.layout import Anchor, Cell, Command, GraphKeys, Registration
+from workers.engines.graph.storage.receipts import Receipt, watch_receipts
 from workers.engines.graph.storage.store import CommitOutcome, Store, read_anchor
 from workers.engines.graph.storage.values import Counters
 
@@ -29,7 +30,6 @@ CELL_BYTES = 32  # What a cell costs in a commit besides its name and values.
 JOURNAL_MS = 60_000  # Journal entries are kept for one to two times this period, within the journal's size limit.
 ATTEMPTS = 20
 NO_DOCUMENT = b"\x90"  # An empty list of fields: the cell of a document whose deletion is staged.
-UNKNOWN = "UNKNOWN the outcome of this write is not known: read the graph to find out"
 
 _UNREFUSED = {b"HSET": b"nd.graph.hset", b"XADD": b"nd.graph.xadd"}  # Variants that work above maxmemory.
 _decode_document = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -40,9 +40,16 @@ class ConflictError(BaseException):
     running query like a cancellation, so it is no Exception."""
 
 
+class WithdrawnError(ConflictError):
+    """The commit did not happen, because the senders of some writes have withdrawn them."""
+
+    def __init__(self, receipts: Collection[Receipt]) -> None:
+        self.receipts = receipts
+
+
 class UnknownOutcomeError(GraphError):
     def __init__(self) -> None:
-        super().__init__(UNKNOWN)
+        super().__init__(UNKNOWN_OUTCOME)
 
 
 class Environment(Protocol):
@@ -83,10 +90,12 @@ def _split_into_commits(changes: Sequence[Change]) -> Iterator[Sequence[Change]]
 class CommitAttempt:
     """One attempt to write a graph. Every method may raise ConflictError; then the attempt is over."""
 
-    def __init__(self, store: Store, name: bytes, environment: Environment, create: bool) -> None:
+    def __init__(
+        self, store: Store, name: bytes, environment: Environment, create: bool, receipts: Sequence[Receipt]
+    ) -> None:
         """Reads the anchor, and rolls back an unfinished write. Raises GraphError if there is no graph, unless it
-        may `create` one."""
-        self._store, self._environment = store, environment
+        may `create` one. `receipts` are those of the forwarded writes that may take part."""
+        self._store, self._environment, self._receipts = store, environment, receipts
         found = read_anchor(store, name, watch=True)
         if found is None and not create:
             raise GraphError(EMPTY_KEY)
@@ -107,8 +116,8 @@ class CommitAttempt:
             self._commit(some, None, held)
             self._held |= held
 
-    def publish_changes(self, changes: Sequence[Change], counters: Counters) -> None:
-        """Makes the changes and all staged ones visible."""
+    def publish_changes(self, changes: Sequence[Change], counters: Counters, receipts: Sequence[Command]) -> None:
+        """Makes the changes and all staged ones visible, in one commit with the commands that store the receipts."""
         slices: Iterator[Sequence[Change]] = _split_into_commits(changes)
         some, following = next(slices), next(slices, None)
         if following is not None or self._held:
@@ -123,7 +132,7 @@ class CommitAttempt:
             for following in slices:
                 self._commit(some, None)
                 some = following
-        self._commit(some, counters)
+        self._commit(some, counters, receipts=receipts)
 
     def roll_back_staged(self) -> None:
         """Undoes the staged commits, newest first. It may be repeated after a failure at any point.
@@ -170,7 +179,12 @@ class CommitAttempt:
         return replace(self.anchor, version=self.anchor.version + 1)
 
     def _commit(
-        self, changes: Sequence[Change], counters: Counters | None, held: Collection[Cell] = (), undoing: bool = False
+        self,
+        changes: Sequence[Change],
+        counters: Counters | None,
+        held: Collection[Cell] = (),
+        undoing: bool = False,
+        receipts: Sequence[Command] = (),
     ) -> None:
         """Commits the changes, and makes them visible if `counters` is given. `held` documents stay hidden from
         search."""
@@ -203,7 +217,7 @@ class CommitAttempt:
         # search.
         known = self._held
         formers = {part: {cell: old for cell, old, _ in some if cell not in known} for part, some in by_part.items()}
-        self._finish_commit(anchor, commands, None if undoing else formers)
+        self._finish_commit(anchor, [*commands, *receipts], None if undoing else formers)
 
     def _write_commands(
         self, part: int, changes: Iterable[Change], version: int, held: Collection[Cell]
@@ -230,6 +244,8 @@ class CommitAttempt:
     ) -> None:
         """Adds the journal's entry and the anchor to the commands, and commits. See `_send_transaction`."""
         self._watch_anchor()
+        if withdrawn := watch_receipts(self._store, self._receipts, self._environment.now_ms()):
+            raise WithdrawnError(withdrawn)
         token = self._environment.random_token()
         outcome, anchor = self._send_transaction(anchor, commands, formers, token)
         if outcome is CommitOutcome.CONFLICT or (outcome is CommitOutcome.UNKNOWN and not self._has_committed(token)):

@@ -17,6 +17,7 @@ from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.commits import Environment, UnknownOutcomeError
 from workers.engines.graph.storage.graph import StoredGraph
 from workers.engines.graph.storage.reading import GraphReader
+from workers.engines.graph.storage.receipts import Receipt
 from workers.engines.graph.storage.store import CommitOutcome, Store, read_anchor
 from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
 from workers.engines.graph.storage.writer import Writer
@@ -90,6 +91,8 @@ class GraphCopy:
 
 class _CopyJob:
     """The job that fills the temporary graph. Without `fill`, it only creates that graph."""
+
+    receipt: Receipt | None = None
 
     def __init__(self, fill: Callable[[StoredGraph], None] | None, check_deadline: Callable[[], None]) -> None:
         self._fill, self._check_deadline = fill, check_deadline

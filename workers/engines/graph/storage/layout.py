@@ -154,6 +154,10 @@ def registry_key(vshard: int) -> bytes:
     return b"%sgraphs-at-home:{%s}" % (HIDDEN, _vshard_hash_tags()[vshard])
 
 
+def receipt_key(vshard: int, name: bytes) -> bytes:
+    return b"%sgraph-receipt:{%s}%s" % (HIDDEN, _vshard_hash_tags()[vshard], name)
+
+
 def draft_name(destination: bytes, token: bytes) -> bytes:
     """Returns a hidden name for an unfinished copy, in the same vShard as its destination."""
     return b"%sgraph-draft:{%s}%s" % (HIDDEN, _vshard_hash_tags()[home_vshard(destination)], token)

@@ -9,8 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from workers import resp
+from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage import layout, search
 from workers.engines.graph.storage.layout import GraphKeys
+from workers.engines.graph.storage.receipts import WITHDRAWN, Receipt, watch_receipts
 from workers.engines.graph.storage.schema import Schema
 from workers.engines.graph.storage.store import CommitOutcome, Store, StoreError, read_anchor
 
@@ -18,13 +21,18 @@ FIELDS_AT_ONCE = 2000
 PARTS_AT_ONCE = 64
 
 
-def delete_graph(store: Store, name: bytes, check_deadline: Callable[[], None]) -> bytes | None:
+def delete_graph(
+    store: Store, name: bytes, check_deadline: Callable[[], None], receipt: Receipt | None, now_ms: Callable[[], int]
+) -> bytes | None:
     """Deletes the anchor. Returns the graph's uid, or None if there is no such graph."""
     first = anchor = read_anchor(store, name, watch=True)
     if first is None:
         return None
+    commands = [(b"DEL", name), *(receipt.store_commands(resp.OK) if receipt else ())]
     while anchor is not None and anchor.uid == first.uid:
-        if store.transact([(b"DEL", name)]) is CommitOutcome.COMMITTED:
+        if receipt and watch_receipts(store, [receipt], now_ms()):
+            raise GraphError(WITHDRAWN)
+        if store.transact(commands) is CommitOutcome.COMMITTED:
             break
         check_deadline()
         anchor = read_anchor(store, name, watch=True)

@@ -7,14 +7,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import groupby
 from typing import Protocol
 
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage import layout, search, values
 from workers.engines.graph.storage.cache import CacheManager
 from workers.engines.graph.storage.changes import UncommittedChanges
-from workers.engines.graph.storage.commits import Change, CommitAttempt, ConflictError, Environment, UnknownOutcomeError
+from workers.engines.graph.storage.commits import (
+    Change,
+    CommitAttempt,
+    ConflictError,
+    Environment,
+    UnknownOutcomeError,
+    WithdrawnError,
+)
 from workers.engines.graph.storage.graph import StoredGraph
+from workers.engines.graph.storage.receipts import WITHDRAWN, Receipt
 from workers.engines.graph.storage.schema import Schema
 from workers.engines.graph.storage.store import Store, StoreError
 from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
@@ -27,6 +36,7 @@ class Job(Protocol):
     """One query that writes."""
 
     creates: bool  # Whether the job creates the graph if it does not exist.
+    receipt: Receipt | None  # Set if another node has forwarded the job.
 
     def check_deadline(self) -> None:
         """Raises GraphError if the job has timed out."""
@@ -48,25 +58,33 @@ class Writer:
 
     def run(self, name: bytes, jobs: Sequence[Job]) -> list[bytes | GraphError]:
         """Runs the first jobs, at least one, and returns their replies or errors."""
+        withdrawn = set[Receipt]()
         while True:
+            are_withdrawn, first = next(groupby(jobs, lambda job: job.receipt in withdrawn))
+            if are_withdrawn:
+                return [GraphError(WITHDRAWN) for _ in first]
             try:
-                jobs[0].check_deadline()
-                commits = CommitAttempt(self._store, name, self._environment, jobs[0].creates)
-                batch = _Batch(self._store, self._caches, self._environment, commits)
-            except ConflictError:
-                self.conflicts += 1
-                continue
-            except UnknownOutcomeError:  # No job has run yet.
-                continue
-            except GraphError as error:
-                return [error]
-            try:
-                return batch.run(jobs)
+                return self._attempt(name, list(first))
+            except WithdrawnError as error:
+                withdrawn.update(error.receipts)
             except (ConflictError, DeletedError):
                 self.conflicts += 1
-            finally:
-                batch.close()
-                self.commits += commits.count
+
+    def _attempt(self, name: bytes, jobs: Sequence[Job]) -> list[bytes | GraphError]:
+        receipts = [job.receipt for job in jobs if job.receipt]
+        try:
+            jobs[0].check_deadline()
+            commits = CommitAttempt(self._store, name, self._environment, jobs[0].creates, receipts)
+            batch = _Batch(self._store, self._caches, self._environment, commits)
+        except UnknownOutcomeError:  # No job has run yet.
+            raise ConflictError from None
+        except GraphError as error:
+            return [error]
+        try:
+            return batch.run(jobs)
+        finally:
+            batch.close()
+            self.commits += commits.count
 
 
 class _Batch:
@@ -98,7 +116,7 @@ class _Batch:
             if self._has_staged_commits or abs(self._environment.now_ms() - began_ms) > BATCH_MS:
                 break
         try:
-            self._commit()
+            self._commit(jobs)
         except DeletedError:
             raise
         except UnknownOutcomeError as error:
@@ -152,14 +170,20 @@ class _Batch:
         self._changes.reset(GraphSnapshot(self._store, self._caches, cache, anchor.version, anchor.node_parts))
         former.close()
 
-    def _commit(self) -> None:
+    def _commit(self, jobs: Sequence[Job]) -> None:
         changes, commits = self._changes, self._commits
         if self._has_staged_commits and isinstance(self._outcomes[0], GraphError):
             return
         schema = changes.get(layout.SCHEMA_CELL) if self._changed_search else None
         staged, encoded = self._has_staged_commits, self._encode_changes()
         if staged or encoded:
-            commits.publish_changes(encoded, changes.get(layout.COUNTERS_CELL) or values.Counters())
+            receipts = [
+                command
+                for job, outcome in zip(jobs, self._outcomes, strict=False)
+                if job.receipt and isinstance(outcome, bytes)
+                for command in job.receipt.store_commands(outcome)
+            ]
+            commits.publish_changes(encoded, changes.get(layout.COUNTERS_CELL) or values.Counters(), receipts)
         if encoded and not staged:
             cells = {cell: value for cell, value in changes.values.items() if cell[:1] != layout.DOCUMENT}
             self._caches.apply_commit(changes.view.cache, self._base, commits.anchor, cells)
