@@ -217,9 +217,10 @@ def applications(base: Path, json_path: Path | None, names: tuple[str, ...], run
 @click.argument("workloads", nargs=-1, required=True, type=click.Choice(application_run.WORKLOADS))
 @click.option("--workers", default=4, show_default=True, type=click.IntRange(1))
 @click.option("--turns", default=30, show_default=True, type=click.IntRange(2), help="Of each server.")
-def paired(base: Path, baseline: Path, workloads: tuple[str, ...], workers: int, turns: int) -> None:
+@click.option("--replicated", is_flag=True, help="Three nodes of each version, with the clients at one.")
+def paired(base: Path, baseline: Path, workloads: tuple[str, ...], workers: int, turns: int, replicated: bool) -> None:
     """Compares CPU time and throughput with those of BASELINE, a built checkout, in short alternating turns."""
-    with contextlib.closing(paired_run.compare(base, baseline, workers, workloads, turns)) as measured:
+    with contextlib.closing(paired_run.compare(base, baseline, workers, replicated, workloads, turns)) as measured:
         console.print(f"{'':9}{'CPU ÷ baseline':20}{'rate ÷ baseline':20}rate ÷ Redis")
         for workload, *figures in measured:
             cells = (f"{median:.2f} ({low:.2f}–{high:.2f})".ljust(20) for low, median, high in figures)

@@ -22,7 +22,7 @@ from pathlib import Path
 from tools.bench import proc
 from tools.bench.cells import BenchCommand, LoadSettings, run_redis_benchmark
 from tools.bench.servers import Server, repository_root
-from tools.support.cluster import READY_S, LocalCluster, down, wait_for
+from tools.support.cluster import READY_S, ROOT, LocalCluster, down, wait_for
 from tools.support.ports import free_ports
 
 NODES = 3
@@ -88,10 +88,11 @@ class MedianResult:
 
 
 @contextlib.contextmanager
-def running_nodes(directory: Path) -> Iterator[LocalCluster]:
+def running_nodes(directory: Path, workers: int = 1, checkout: Path = ROOT) -> Iterator[LocalCluster]:
     """Runs a local cluster, and yields it once each node leads its share of the groups."""
     directory.mkdir(parents=True)
-    cluster = LocalCluster(str(directory), NODES, 1, free_ports(100 * (NODES + 1)) - 100, "mtls")
+    cluster = LocalCluster(str(directory), NODES, workers, free_ports(100 * (NODES + 1)) - 100, "mtls")
+    cluster.checkout = str(checkout)
     try:
         cluster.up()
         deadline = time.monotonic() + READY_S

@@ -11,13 +11,22 @@ import os
 import signal
 import statistics
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from tools.bench import proc
-from tools.bench.applications import FIRST_OPERATION_S, WARM_UP_S, RunningClients, running_clients
-from tools.bench.servers import NodeServer, RedisServer, Server
+from tools.bench.applications import (
+    FIRST_OPERATION_S,
+    REDIS,
+    WARM_UP_S,
+    RunningClients,
+    RunningSetup,
+    running_clients,
+    running_setup,
+)
+from tools.bench.cluster import running_nodes
+from tools.bench.servers import NodeServer, repository_root
 from tools.support import raw
 from tools.support.node import wait_for
 
@@ -50,7 +59,7 @@ def run_turn(clients: RunningClients, pids: Sequence[int]) -> Turn:
     return Turn(operations / elapsed_s, 1e6 * cpu_s / operations)
 
 
-def run_turns(servers: Sequence[Server], workload: str, count: int, directory: Path) -> list[list[Turn]]:
+def run_turns(servers: Sequence[RunningSetup], workload: str, count: int, directory: Path) -> list[list[Turn]]:
     """Returns each server's turns."""
     with contextlib.ExitStack() as stack:
         sides = []
@@ -61,7 +70,7 @@ def run_turns(servers: Sequence[Server], workload: str, count: int, directory: P
             wait_for(clients.completed, "the first operation", FIRST_OPERATION_S)
             time.sleep(WARM_UP_S)
             os.killpg(clients.process_group, signal.SIGSTOP)
-            sides.append((clients, proc.process_tree(server.pid), list[Turn]()))
+            sides.append((clients, [pid for root in server.pids for pid in proc.process_tree(root)], list[Turn]()))
         for number in range(count):
             for clients, pids, turns in reversed(sides) if number % 2 else sides:
                 turns.append(run_turn(clients, pids))
@@ -72,18 +81,29 @@ def quartiles(ours: Sequence[Turn], theirs: Sequence[Turn], figure: str) -> list
     return statistics.quantiles(getattr(a, figure) / getattr(b, figure) for a, b in zip(ours, theirs, strict=True))
 
 
+@contextlib.contextmanager
+def running_version(directory: Path, checkout: Path, workers: int, replicated: bool) -> Iterator[RunningSetup]:
+    if replicated:
+        with running_nodes(directory, workers, checkout) as nodes:
+            yield RunningSetup(directory.name, nodes.port(1), [*map(nodes.pid, nodes.numbers)])
+        return
+    server = NodeServer(directory.name, directory, workers=workers, tree=checkout)
+    try:
+        server.start()
+        yield RunningSetup(server.name, server.port, [server.pid])
+    finally:
+        server.erase()
+
+
 def compare(
-    directory: Path, baseline: Path, workers: int, workloads: Sequence[str], turns: int
+    directory: Path, baseline: Path, workers: int, replicated: bool, workloads: Sequence[str], turns: int
 ) -> Generator[Comparison, None, None]:
-    servers: list[Server] = [
-        NodeServer("baseline", directory / "baseline", workers=workers, tree=baseline),
-        NodeServer("checkout", directory / "checkout", workers=workers),
-        RedisServer("redis", directory / "redis"),
-    ]
     with contextlib.ExitStack() as stack:
-        for server in servers:
-            stack.callback(server.erase)
-            server.start()
+        servers = [
+            stack.enter_context(running_version(directory / "baseline", baseline, workers, replicated)),
+            stack.enter_context(running_version(directory / "checkout", repository_root(), workers, replicated)),
+            stack.enter_context(running_setup(REDIS, directory / "redis")),
+        ]
         for workload in workloads:
             old, new, redis = run_turns(servers, workload, turns, directory)
             yield Comparison(

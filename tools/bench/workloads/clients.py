@@ -61,6 +61,16 @@ def send_set(client: Client) -> None:
     client.repeat(lambda: client.redis.set(random_keys(1)[0], VALUE))
 
 
+def send_pipeline(client: Client) -> None:
+    def pipeline() -> None:
+        with client.redis.pipeline(transaction=False) as commands:
+            for key in random_keys(32):
+                commands.set(key, VALUE)
+            commands.execute()
+
+    client.repeat(pipeline)
+
+
 def send_mget(client: Client) -> None:
     client.redis.mset({f"item:{number}": VALUE for number in range(client.number, KEYS, CLIENTS)})
     client.repeat(lambda: client.redis.mget(random_keys(20)))
@@ -144,6 +154,7 @@ def dramatiq_consumer(client: Client) -> None:
 
 WORKLOADS: dict[str, list[Callable[[Client], None]]] = {
     "SET": [send_set] * CLIENTS,
+    "pipeline": [send_pipeline] * CLIENTS,
     "MGET": [send_mget] * CLIENTS,
     "MSET": [send_mset] * CLIENTS,
     "MULTI": [send_multi] * CLIENTS,
