@@ -36,11 +36,13 @@ class ProcessStart(Struct, frozen=True, gc=False):
 
 class Admission(Struct, frozen=True):
     """The link is accepted as a session. `close` has the links of earlier starts, with the reason, and `drain` the
-    duplicate links of the same start. If `active` is false, this link is the duplicate and must be drained itself."""
+    duplicate links of the same start. If `active` is false, this link is the duplicate and must be drained itself.
+    `abandoned` is the link that the peer has given up, with whatever was under way on it."""
 
     close: tuple[tuple[int, CloseReason], ...] = ()
     drain: tuple[int, ...] = ()
     active: bool = True
+    abandoned: int | None = None
 
 
 class ConnectionRegistry:
@@ -110,11 +112,11 @@ class ConnectionRegistry:
             self._links[key] = (link, dialled, now_us)
             return Admission(close=close)
         old_link, old_dialled, since_us = old
-        is_lost = not dialled and now_us - since_us > AT_ONCE_US
+        is_lost = not dialled and (not old_dialled or now_us - since_us > AT_ONCE_US)
         if dialled != old_dialled and self._is_preferred(old_dialled, key.peer) and not is_lost:
             return Admission(close=close, active=False)
         self._links[key] = (link, dialled, now_us)
-        return Admission(close=close, drain=(old_link,))
+        return Admission(close=close, abandoned=old_link) if is_lost else Admission(close=close, drain=(old_link,))
 
     def _is_preferred(self, dialled: bool, peer: NodeId) -> bool:
         """Whether a connection in this direction wins when both sides have dialled."""

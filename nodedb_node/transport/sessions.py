@@ -147,6 +147,8 @@ class SessionManager:
         for old, why in admission.close:
             self.close(self.by_link[old], why, "a newer start of this process is here", now)
         self.answers.forget(key.peer, key.lane, peer.generation)
+        if admission.abandoned is not None:  # while the lane still uses it, so that the lane is reported as down
+            self.close_session_gracefully(self.by_link[admission.abandoned], now)
         if admission.active:
             self._use_session_for_sending(session, key)
         for old in admission.drain if admission.active else (session.link,):

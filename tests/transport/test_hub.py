@@ -103,7 +103,8 @@ def test_a_peer_that_gave_up_an_old_session_gets_a_new_one_at_once(nodes: Any) -
     lost = other.transport.link_of(nodes[0], CONTROL)
     other.links.call(lambda hub: hub.sessions.on_closed(lost, None, "nothing was heard"))
     pass_time(stage, 3)
-    assert [type(event) for event in other.handlers.events] == [PeerUp, PeerDown, PeerUp]
+    for side in other, blocked:  # messages in both directions may be lost, so neither may wait for their replies
+        assert [type(event) for event in side.handlers.events] == [PeerUp, PeerDown, PeerUp]
     send(blocked, nodes[1], b"x")
     stage.run(lambda: received_bodies(other) == [b"x"])
 
