@@ -87,6 +87,10 @@ class Injector:
         a, b = self.world.rng.sample(list(self.cluster.nodes), 2)
         return self._block([(a, b), (b, a)], for_us)
 
+    def do_reset(self, for_us: int) -> bool:
+        """The stream between two engines breaks at once. The leaders stay, and still work on what it has brought."""
+        return self.cluster.streams.reset(*self.world.rng.sample(list(self.cluster.nodes), 2))
+
     def do_clog(self, for_us: int) -> bool:
         """Swizzle: links stop one by one and are let go one by one; what was sent arrives late."""
         nodes = self.world.rng.sample(list(self.cluster.nodes), self.world.between(1, len(self.cluster.nodes) - 1))
@@ -288,12 +292,15 @@ class Injector:
             return self._forget(self._process())
         voter, first, second, _ = self.world.rng.sample(others, 4)
         network, now_us = self.cluster.network, self.world.now_us
-        network.clog([link for link in network.out_of(first.node) if link[1] != voter.node], now_us + 700_000)
         self._block([(voter.node, leader.node)], 60_000)  # the leader does not learn of the term
         core = leader.machine.core(group)
         if core.transfer(leader.now(), first.node) is None:
             late = TimeoutNow(group, leader.node, core.replica, second.node, core.members[second.node], core.term)
-            self.world.after(600_000, self._hand_over, leader, late, second)
+            lasts_us = core.transfer_us - leader.now()  # then the leader itself campaigns, and takes the votes
+            slow = [link for link in network.out_of(first.node) if link[1] != voter.node]
+            network.clog(slow, now_us + lasts_us * 9 // 10)
+            network.clog([(second.node, first.node)], now_us + lasts_us)  # the first does not learn that it has lost
+            self.world.after(lasts_us * 8 // 10, self._hand_over, leader, late, second)
         leader.stir()
         self.world.after(50_000, self._forget, voter)
         return True

@@ -54,6 +54,15 @@ class Streams:
         stream.waiting.setdefault(node, deque()).append((due, kind, body))
         self._world.at(due, self._arrive, stream, stream.number, source.node, node)
 
+    def reset(self, node: int, other: int) -> bool:
+        """Ends the stream between these nodes. Returns whether there was one."""
+        pair = min(node, other), max(node, other)
+        stream = self._streams[pair]
+        if not stream.up:
+            return False
+        self._end(pair, stream)
+        return True
+
     def _arrive(self, stream: Stream, number: int, source: int, node: int) -> None:
         """Everything that is due, in order, if there is a way."""
         if number != stream.number:
