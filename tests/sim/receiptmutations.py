@@ -2,9 +2,10 @@
 
 from tests.sim.mutation import Mutation
 
-FAILOVER = ("failover",)
+FAILOVER, RESETS = ("failover",), ("resets",)
 FORWARD, QUESTIONS = "csrc/groups/queues/forward.c", "csrc/groups/queues/questions.c"
 COMMITS, LOCKS = "csrc/groups/txn/commit_receipts.c", "csrc/groups/txn/locks.c"
+SCENARIO = "tests/sim/test_histories.py::test_"
 
 RECEIPT_MUTATIONS: dict[str, Mutation] = {
     "followers-keep-no-receipts": Mutation(
@@ -14,26 +15,28 @@ RECEIPT_MUTATIONS: dict[str, Mutation] = {
     ),
     "logged-in-any-term": Mutation(
         "a write that has waited is logged in a later term than it names",
-        FAILOVER,
+        (),
         ((QUESTIONS, " || (uint32_t)e->groups[number].term != to->term)", ")"),),
+        f"{SCENARIO}a_write_is_logged_only_in_its_term",
     ),
     "questions-close-nothing": Mutation(
         "a write that has waited is logged after the question about it",
-        FAILOVER,
+        RESETS,
         ((QUESTIONS, "        close_tags(e, &about);\n", "        ;\n"),),
     ),
     "answered-before-the-commit": Mutation(
         "a leader answers while the write is in a batch that it has not applied",
-        FAILOVER,
+        RESETS,
         ((QUESTIONS, "!group_has_batch_up_to(g, q->barrier) && ", ""),),
     ),
     "answered-before-the-first-entry": Mutation(
         "a new leader answers before it has applied the entries of earlier terms",
-        FAILOVER,
+        (),
         (
             (QUESTIONS, " && holds_leader_lease(g)", ""),
             (FORWARD, "else if (g->away.first", "else if (!questions_handle_request(e, &req))\nif (g->away.first"),
         ),
+        f"{SCENARIO}a_new_leader_answers_after_its_first_commit",
     ),
     "answered-before-the-transaction-ends": Mutation(
         "a coordinator answers about a transaction that it has yet to complete",
@@ -47,7 +50,7 @@ RECEIPT_MUTATIONS: dict[str, Mutation] = {
     ),
     "closed-members-commit": Mutation(
         "the coordinator begins a transaction after the question about it",
-        FAILOVER,
+        RESETS,
         (("csrc/groups/coordinator/batches.c", "if (!may_log_request(e, &m->to)) {", "if (false) {"),),
     ),
     "repeated-slices-have-no-results": Mutation(
@@ -57,7 +60,8 @@ RECEIPT_MUTATIONS: dict[str, Mutation] = {
     ),
     "resent-behind-a-later-write": Mutation(
         "commands are sent again while earlier ones are still in doubt",
-        FAILOVER,
+        (),
         ((FORWARD, "if (a->doubts || awaits_earlier_replies(e, g) ||", "if (awaits_earlier_replies(e, g) ||"),),
+        f"{SCENARIO}a_write_in_doubt_holds_back_its_clients_next_one",
     ),
 }

@@ -105,11 +105,12 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     ),
     "transaction-read-without-a-lease": Mutation(
         "a transaction that only reads answers an error in the place of values when its lease is over",
-        SPECS,
+        (),
         (
             (TXN, "if (vshard == ND_VSHARD_NONE) {", "if (vshard == ND_VSHARD_NONE || e) {"),
             (TXN, "e->txns->leased = true;", ""),
         ),
+        "tests/sim/test_histories.py::test_a_transaction_that_only_reads_waits_for_the_lease",
     ),
     "later-one-locks-first": Mutation(
         "a transaction locks what an earlier one is still to lock, whose order is in the log",

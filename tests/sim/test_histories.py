@@ -1,0 +1,135 @@
+"""Scripted histories of a simulated cluster, for rules that the random runs reach seldom or never."""
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from nodedb_node._native import lib
+from nodedb_node.raft.quorum import INFINITY
+from tests.sim.cluster import Cluster
+from tests.sim.sessions import Link
+from tests.sim.spec import ClusterShape, Spec, TransactionShape
+from tests.sim.world import World
+from tools.support.wire import Reply, encode
+
+SPEC = Spec(cluster=ClusterShape(checkpoint_entries=1 << 30), transactions=TransactionShape(deadline_ms=60_000))
+GROUP = 1
+STEP_US = 100_000  # enough for any message to arrive, and too short for an election
+
+
+class Scene:
+    """Three nodes with one group, and a client at the follower `sender`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        cluster.vshards = [0]
+        cluster.start()
+        self.leader = self.until(lambda: cluster.leader(GROUP))
+        self.sender, self.third = (host for host in cluster.hosts(GROUP) if host is not self.leader)
+        self.link = Link(self.sender.address)
+        self.step()
+
+    def close(self) -> None:
+        self.link.close()
+
+    def step(self, for_us: int = STEP_US) -> None:
+        world = self.cluster.world
+        world.run(INFINITY, world.now_us + for_us)
+
+    def until(self, condition: Callable[[], Any]) -> Any:
+        for _ in range(100_000):
+            if found := condition():
+                return found
+            self.step(1)
+        raise AssertionError("the condition was never met")
+
+    def send(self, *words: str | int) -> None:
+        self.link.socket.sendall(encode(*words))
+        self.sender.call()
+        self.step()
+
+    def take(self, count: int) -> list[Reply] | None:
+        self.link.fill()
+        return self.link.take(count)
+
+    def replies(self, count: int) -> list[Reply]:
+        return self.until(lambda: self.take(count))
+
+    def hand_over(self, to: Any) -> None:
+        leader = self.cluster.leader(GROUP)
+        assert leader.machine.core(GROUP).transfer(leader.now(), to.node) is None
+        leader.stir()
+        self.until(lambda: self.cluster.leader(GROUP) is to)
+        self.step()
+
+
+@pytest.fixture
+def scene() -> Iterator[Scene]:
+    with closing(Cluster(World(1), SPEC)) as cluster, closing(Scene(cluster)) as made:
+        yield made
+    lib.nd_clock_set(0)
+
+
+def test_a_write_is_logged_only_in_its_term(scene: Scene) -> None:
+    """A script waits at a leader that loses its group and regains it. Only the leader in between was asked about it.
+    It waits so long only behind scripts that use up each turn's time, and simulated turns take none."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(scene.leader.turns, "_propose_batches", lambda now_us: None)
+        scene.send("EVAL", "return redis.call('incr', KEYS[1])", 1, "n")
+        scene.hand_over(scene.third)
+        assert scene.replies(1) == [1]
+        scene.hand_over(scene.leader)
+        assert scene.leader.unanswered() == 1
+    scene.until(lambda: not scene.leader.unanswered())
+    scene.send("GET", "n")
+    assert scene.replies(1) == [b"1"]
+
+
+def test_a_write_in_doubt_holds_back_its_clients_next_one(scene: Scene) -> None:
+    """The first write is lost with its stream, and the second comes before the answer about it. If the second ran, the
+    first would have to be refused. The random clients send a pipeline in one piece, and accept refusals."""
+    network = scene.cluster.network
+    links = network.out_of(scene.sender.node)
+    network.block(links)
+    scene.send("APPEND", "list", "a")
+    assert scene.cluster.streams.reset(scene.sender.node, scene.leader.node)
+    scene.step()
+    scene.send("APPEND", "list", "b")
+    assert not scene.take(1)
+    network.unblock(links)
+    assert scene.replies(2) == [1, 2]
+    scene.send("GET", "list")
+    assert scene.replies(1) == [b"ab"]
+
+
+def test_a_new_leader_answers_after_its_first_commit(scene: Scene) -> None:
+    """The new leader has the write in its log, uncommitted. The question comes before the sender's acknowledgement."""
+    network = scene.cluster.network
+    network.hold([(scene.third.node, scene.leader.node), (scene.leader.node, scene.sender.node)])
+    scene.send("INCR", "n")
+    assert scene.third.logs[GROUP].last > scene.sender.logs[GROUP].last
+    scene.leader.die()
+    scene.until(lambda: scene.cluster.leader(GROUP) is scene.third)
+    network.hold(network.into(scene.third.node))  # only Raft's messages
+    scene.step(3 * STEP_US)
+    network.release(network.into(scene.third.node))
+    assert scene.replies(1) == [1]
+    scene.send("GET", "n")
+    assert scene.replies(1) == [b"1"]
+
+
+def test_a_transaction_that_only_reads_waits_for_the_lease(scene: Scene) -> None:
+    """It reaches a leader whose lease has run out, and which has not stepped down yet."""
+    network, leader = scene.cluster.network, scene.leader
+    scene.send("SET", "n", 1)
+    scene.send("MULTI")
+    scene.send("GET", "n")
+    assert scene.replies(3) == [b"OK", b"OK", b"QUEUED"]
+    network.hold(network.into(leader.node))  # only Raft's messages
+    scene.until(lambda: not leader.machine.core(GROUP).lease_valid(leader.now()))
+    scene.send("EXEC")
+    assert not scene.take(1)
+    network.release(network.into(leader.node))
+    assert scene.replies(1) == [[b"1"]]
