@@ -7,26 +7,30 @@ import click
 
 from nodedb_node import log
 from tests.sim import spec as specs
-from tests.sim.mutations import check_mutations
+from tests.sim.hunt import check_mutations
+from tests.sim.mutations import MUTATIONS
 from tests.sim.run import Result, run
 from tests.sim.swarm import swarm, varied
 
 
 @click.command()
-@click.option("--seed", type=int, help="Replays this one; without it a random one is taken and printed.")
+@click.option("--seed", type=int, help="Replays this one. The default is a random one, or 1 with --mutations.")
 @click.option("--spec", "name", type=click.Choice(specs.names()), help="With --swarm all by default, else `mixed`.")
 @click.option("--steps", type=int, default=0, help="Messages, ticks and disk completions under faults; 0: the spec's.")
 @click.option("--swarm", "minutes", type=float, default=0.0, help="Explore seeds and specs for so long, on one core.")
 @click.option("--varied", "vary", is_flag=True, help="With the part of the spec's faults that the swarm takes.")
 @click.option("--without", multiple=True, help="With --varied: leave this fault or crash point out.")
-@click.option("--mutations", default="", help="`all`, or a number of classic bugs to re-introduce one at a time.")
+@click.option("--mutations", default="", help="Known bugs to put back one at a time: `all`, or names joined by commas.")
 def main(
     seed: int | None, name: str | None, steps: int, minutes: float, vary: bool, without: tuple[str, ...], mutations: str
 ) -> None:
     """Whole clusters in virtual time, under faults."""
     log.setup("sim", "error")
     if mutations:
-        sys.exit(0 if check_mutations(None if mutations == "all" else int(mutations), seed) else 1)
+        names = sorted(MUTATIONS) if mutations == "all" else mutations.split(",")
+        if unknown := [one for one in names if one not in MUTATIONS]:
+            raise click.UsageError(f"no such mutation: {', '.join(unknown)}")
+        sys.exit(0 if check_mutations(names, 1 if seed is None else seed) else 1)
     if minutes:
         sys.exit(1 if swarm(minutes, seed, [name] if name else specs.names()) else 0)
     if seed is None:

@@ -11,7 +11,8 @@ from nodedb_node.raft import reads
 from tests.seeds import SEED
 from tests.sim import spec as specs
 from tests.sim import swarm
-from tests.sim.mutations import MUTATIONS, edited
+from tests.sim.mutant import edited
+from tests.sim.mutations import MUTATIONS
 from tests.sim.run import Result, run
 from tests.sim.swarm import marks_in_source, varied
 from tests.sim.world import Violation, World
