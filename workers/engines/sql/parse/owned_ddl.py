@@ -16,7 +16,13 @@ from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.ddl import is_built_in_type, plain_type
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import strip_quotes, tokens
-from workers.engines.sql.parse.stored_expressions import DefinitionSource, is_immutable, is_volatile, referenced_columns
+from workers.engines.sql.parse.stored_expressions import (
+    DefinitionSource,
+    is_immutable,
+    is_volatile,
+    referenced_columns,
+    returns_set,
+)
 from workers.engines.sql.schema.column_types import CHAR, INET, JSON, JSONB, owned_column_type
 from workers.engines.sql.schema.table import (
     ALWAYS,
@@ -499,6 +505,8 @@ def _parse_column_option(source: DefinitionSource, option: Tree, until: int | No
                 raise unsupported_error("a virtual generated column", "add STORED")
             if not is_immutable(text := source.expression(option["raw_expr"], source.nesting_depth(option) + 1)):
                 raise SqlError("42P17", "generation expression is not immutable")
+            if returns_set(text):
+                raise SqlError("0A000", "set-returning functions are not allowed in column generation expressions")
             return {"expression": text}
     return None
 

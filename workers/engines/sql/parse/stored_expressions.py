@@ -22,6 +22,9 @@ from workers.engines.sql.parse.scanner import (
 AFTER_DEFAULT = (",", "NOT", "NULL", "CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "REFERENCES", "DEFAULT", "GENERATED")
 VOLATILE = ("random", "uuid", "clock_timestamp", "nextval")  # substrings of the names of volatile functions
 STABLE = re.compile(r"now|today|timeofday|(statement|transaction)_timestamp|(get_)?current_\w+|(curr|last|set)val")
+SET_RETURNING = re.compile(  # the functions that give several rows
+    r"unnest|unlist|generate_\w+|regexp_(matches|split_to_table)|\w*_(each|elements|keys)(_text)?"
+)
 SELECT = "SELECT "
 
 
@@ -189,6 +192,12 @@ def is_immutable(expression: str) -> bool:
     calls = [(postgres.name_parts(one["funcname"])[-1], len(one.get("args", ()))) for one in nodes if "funcname" in one]
     is_stable = ("age", 1) in calls or any(STABLE.fullmatch(name) for name, _ in calls)  # age(x) counts from today
     return not (is_stable or is_volatile(expression) or any("SQLValueFunction" in one for one in nodes))
+
+
+def returns_set(expression: str) -> bool:
+    calls = postgres.find_nodes(parse_expression_tree(expression), "FuncCall")
+    names = {postgres.name_parts(one["funcname"])[-1] for one in calls}
+    return any(map(SET_RETURNING.fullmatch, names - {"json_keys", "map_keys"}))  # duckdb's two give a list
 
 
 def with_object_renamed(expression: str, old: str, new: str) -> str:

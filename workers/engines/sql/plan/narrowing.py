@@ -6,7 +6,6 @@ and sees the rows of all finders. Constructors and methods raise UnsupportedByPl
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -15,6 +14,7 @@ from itertools import permutations
 from typing import NamedTuple
 
 from workers.engines.sql.parse.postgres import Tree, find_nodes, name_parts, walk_nodes
+from workers.engines.sql.parse.stored_expressions import SET_RETURNING
 from workers.engines.sql.parse.syntax_tree import fold_case
 from workers.engines.sql.plan.conditions import conjuncts
 from workers.engines.sql.plan.expressions import Compiler, EvaluationInputs
@@ -35,10 +35,6 @@ from workers.engines.sql.plan.selects import QUERY_CLAUSES
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 
-# The functions that give several rows. In FROM, any other function could name a table by a string.
-SET_RETURNING = re.compile(
-    r"unnest|unlist|generate_\w+|regexp_(matches|split_to_table)|\w*_(each|elements|keys)(_text)?"
-)
 PERMUTED_TABLES_MAX, SELECTS_MAX = 4, 16
 
 
@@ -110,7 +106,7 @@ class NarrowedQuery:
         selects = [node for node in walk_nodes(tree) if "fromClause" in node]
         if (
             any(one["ctename"].lower() in tables for one in find_nodes(tree, "CommonTableExpr"))
-            or not all(_returns_set(one.get("FuncCall", {})) for one in functions)
+            or not all(_returns_set(one.get("FuncCall", {})) for one in functions)  # others may name a table
             or len(selects) > SELECTS_MAX
         ):
             raise UnsupportedByPlan
