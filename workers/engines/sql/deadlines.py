@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from functools import cached_property
 
 
 class Watchdog:
@@ -17,13 +18,18 @@ class Watchdog:
         self.due_s = math.inf
         self._timer: asyncio.TimerHandle | None = None
 
+    @cached_property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """Kept, because asyncio makes a system call to find it."""
+        return asyncio.get_running_loop()
+
     def wake_at(self, due_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self.due_s = asyncio.get_running_loop().call_at(due_s, self._wake), due_s
+        self._timer, self.due_s = self.loop.call_at(due_s, self._wake), due_s
 
     def _wake(self) -> None:
-        now_s, self._timer, self.due_s = max(self.due_s, asyncio.get_running_loop().time()), None, math.inf
+        now_s, self._timer, self.due_s = max(self.due_s, self.loop.time()), None, math.inf
         for deadline in [one for one in self.deadlines if one.ends_s <= now_s]:
             deadline.expire()
         if self.deadlines:
@@ -36,7 +42,7 @@ class Deadline:
     __slots__ = ("_cancellations", "_task", "_watchdog", "ends_s")
 
     def __init__(self, watchdog: Watchdog, seconds: float) -> None:
-        loop = asyncio.get_running_loop()
+        loop = watchdog.loop
         task = asyncio.current_task(loop)
         assert task is not None
         self._watchdog, self._task, self._cancellations = watchdog, task, task.cancelling()

@@ -26,11 +26,15 @@ CONDITIONAL = ("SubLink", "CaseExpr", "BoolExpr", "CoalesceExpr")
 MISPLACED = "0A000", "an advisory lock function must be an unconditional part of a SELECT without FROM or WHERE"
 
 
+def may_call_advisory(text: str) -> bool:
+    return "_advisory_" in text.lower()
+
+
 class AdvisoryQuery:
     """A statement that may call advisory lock functions. Methods raise SqlError."""
 
     def __init__(self, text: str) -> None:
-        self._tree = copy.deepcopy(postgres.parse(text).tree) if "_advisory_" in text.lower() else {}
+        self._tree = copy.deepcopy(postgres.parse(text).tree) if may_call_advisory(text) else {}
         self.calls = _find_advisory_calls(self._tree) if self._tree else []
         self.setting: tuple[str, str, bool] | None = None  # the arguments of a set_config that precedes the calls
         if not self.calls:

@@ -65,7 +65,7 @@ class Statement:
         if (error := self._error) is not None:
             raise SqlError(error.code, error.message, error.hint)
 
-    @property
+    @functools.cached_property
     def fields(self) -> Tree:
         """The fields of the root node. Raises SqlError if the statement has no tree."""
         self.raise_if_unparsed()

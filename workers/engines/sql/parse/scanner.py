@@ -136,23 +136,25 @@ def scan(text: str) -> Iterator[Token]:
             depth += piece in OPENING
 
 
+class _ResultsByText(dict[str, T]):
+    """A hit runs no Python code, which matters because each statement has several."""
+
+    def __init__(self, function: Callable[[str], T]) -> None:
+        self._function, self._chars = function, 0
+
+    def __missing__(self, text: str) -> T:
+        found = self._function(text)
+        if self._chars > KEPT_CHARS:
+            self.clear()
+            self._chars = 0
+        self[text], self._chars = found, self._chars + len(text)
+        return found
+
+
 def cached_by_text(function: Callable[[str], T]) -> Callable[[str], T]:
     """Caches a function's results, up to a total length of texts. A result can be a hundred times larger than its
     text."""
-    kept, chars = dict[str, T](), 0
-
-    @functools.wraps(function)
-    def cached(text: str) -> T:
-        nonlocal chars
-        if (found := kept.get(text)) is None:
-            found = function(text)
-            if chars > KEPT_CHARS:
-                kept.clear()
-                chars = 0
-            kept[text], chars = found, chars + len(text)
-        return found
-
-    return cached
+    return _ResultsByText(function).__getitem__
 
 
 @cached_by_text

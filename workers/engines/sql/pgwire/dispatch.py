@@ -12,9 +12,9 @@ from datetime import UTC, datetime
 import pyarrow as pa
 from msgspec import msgpack
 
-from workers.engines.sql.locks.advisory import AdvisoryQuery
+from workers.engines.sql.locks.advisory import AdvisoryQuery, may_call_advisory
 from workers.engines.sql.parse.postgres import Statement, parse
-from workers.engines.sql.parse.scanner import identifiers_in_text
+from workers.engines.sql.parse.scanner import cached_by_text, identifiers_in_text
 from workers.engines.sql.pgwire.catalog import CatalogCache, CatalogView
 from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog, needs_definitions
 from workers.engines.sql.pgwire.parameter_types import infer_types
@@ -27,6 +27,11 @@ from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values.result_types import DEFINITION
 
 AGAIN_S = 0.05  # a cancellation is repeated at this interval, since the query may not have started
+
+
+@cached_by_text
+def _concerns_only_tables(text: str) -> bool:
+    return not (may_call_advisory(text) or may_query_catalog(text))
 
 
 class Dispatcher:
@@ -43,7 +48,7 @@ class Dispatcher:
     def use_settings(self, settings: SessionSettings) -> None:
         """Sets the settings of the next statements."""
         self._settings, self.session.dialect = settings, settings.dialect
-        self.session.locks.timeout_ms = settings.duration_ms("lock_timeout")
+        self.session.locks.timeout_ms = settings.lock_timeout_ms
 
     def prepare(self, timeout_ms: int, mode: CommitMode, isolation: Isolation) -> None:
         """Sets how the next statement runs. A timeout of 0 selects the node's limit."""
@@ -58,6 +63,8 @@ class Dispatcher:
         self._asked, self._busy = self._asked + 1, True
         try:
             await self.session.wait_while_paused(text)
+            if _concerns_only_tables(text):
+                return await self.session.run_statement(text, parameters)
             if (advisory := AdvisoryQuery(text)).calls:
                 if advisory.setting:
                     self._settings.put(*advisory.setting)
@@ -65,8 +72,7 @@ class Dispatcher:
                 return await self.session.call_advisory_lock_function(
                     advisory, lambda query: self._query_rows(query, parameters)
                 )
-            run = self._route_statement if may_query_catalog(text) else self.session.run_statement
-            return await run(text, parameters)
+            return await self._route_statement(text, parameters)
         finally:
             self._busy = False
 

@@ -391,8 +391,14 @@ class Protocol:
         ]
         if statement.typed_text is None or statement.typed_text[0] != statement.oids:
             statement.typed_text = statement.oids, _cast_parameters(statement, "${}")
-        self._bound[name] = BoundStatement(statement, statement.typed_text[1], values, formats)
+        bound = self._bound[name] = BoundStatement(statement, statement.typed_text[1], values, formats)
         self.written.append(wire.BOUND)
+        if not name and self._buffer.startswith(wire.USUAL_ENDING) and bound.text and _returns_rows(bound.text):
+            del self._buffer[: len(wire.DESCRIBE_AND_EXECUTE)]
+            self._alone = True
+            portal = yield from self._run_bound_statement_once(bound)
+            self._describe_portal(portal, formats)
+            yield from self._send_rows(portal, formats, 0)
 
     def _handle_describe_message(self, is_statement: bool, name: str) -> Talk[None]:
         if is_statement:
@@ -420,9 +426,11 @@ class Protocol:
         self._alone = self._buffer.startswith(b"E") and self._buffer.startswith(
             b"S", 1 + int.from_bytes(self._buffer[1:5])
         )
-        portal = yield from self._run_bound_statement_once(bound)
+        self._describe_portal((yield from self._run_bound_statement_once(bound)), bound.formats)
+
+    def _describe_portal(self, portal: Portal, formats: list[int]) -> None:
         assert portal.table is not None, "a statement that gives rows gave none"
-        self._send_description(portal.table.schema, _binary_format_flags(bound.formats, portal.table.num_columns))
+        self._send_description(portal.table.schema, _binary_format_flags(formats, portal.table.num_columns))
 
     def _infer_parameter_types(self, statement: Statement) -> Talk[None]:
         if not all(statement.oids):
@@ -749,9 +757,11 @@ def _column_type_oids(schema: pa.Schema) -> list[int]:
 
 def _binary_format_flags(formats: list[int] | list[bool], count: int) -> list[bool]:
     """Returns whether each column is binary. A single format applies to all columns, and the default is text."""
-    if len(formats) > 1 and len(formats) != count:
+    if len(formats) <= 1:
+        return [any(formats)] * count
+    if len(formats) != count:
         raise SqlError("08P01", f"received {len(formats)} formats for {count} columns")
-    return [bool(form) for form in formats] if len(formats) == count else [bool(formats and formats[0])] * count
+    return [bool(form) for form in formats]
 
 
 def _cast_parameters(statement: Statement, value: str) -> str:

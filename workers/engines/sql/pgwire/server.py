@@ -310,12 +310,12 @@ class Client(asyncio.Protocol):
         return None
 
     async def _call_timed(self, work: Awaitable[Any], text: str) -> Any:
-        locks, application = self._require_dispatcher.session.locks, self._protocol.settings.get("application_name")
+        locks, application = self._require_dispatcher.session.locks, self._protocol.settings.application_name
         began_us = self._server.activity.begin(locks)
         try:
             return await work
         finally:
-            self._server.activity.end(locks, began_us, text, self._peer, application or "")
+            self._server.activity.end(locks, began_us, text, self._peer, application)
 
     def _run_statement(self, asked: RunStatement) -> Awaitable[Any]:
         dispatcher = self._require_dispatcher

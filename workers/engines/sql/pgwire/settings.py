@@ -71,24 +71,25 @@ class SessionSettings:
         self._modes = dict[str, str]()  # until BEGIN or the first query, only those that were set
         self._in_block = self._has_queried = False
         self.transactions = 0  # counts finished transactions
+        self._interpret_values()
         for name, value in (_parse_startup_options(started.get("options", "")) | started).items():
             if name.lower() not in (*NO_SETTINGS, "client_encoding") and not name.startswith("_pq_."):
                 self.put(f"default_{name}" if name.lower() in MODES else name, value)
         self.end_transaction(commit=True)
         self._first = dict(self._now)
 
-    @property
-    def dialect(self) -> Dialect:
-        return _dialect_for_zone(self._now["timezone"])
+    def _interpret_values(self) -> None:
+        """Derives what each statement needs. It must follow every change of the current values."""
+        now = self._now
+        self.dialect, self.application_name = _dialect_for_zone(now["timezone"]), now["application_name"]
+        self.timeout_ms = self.duration_ms("statement_timeout")  # 0 stands for the node's limit
+        self.lock_timeout_ms = self.duration_ms("lock_timeout")
+        self._default_modes = {name: now[f"default_{name}"] for name in MODES}
+        self._missing_formats = [name for name, (_, supported, _) in FORMATS.items() if now[name] not in supported]
 
     @property
     def reported_parameters(self) -> dict[str, str]:
         return {shown: self._now[name] for name, shown in REPORTED.items()}
-
-    @property
-    def timeout_ms(self) -> int:
-        """The statement timeout, or 0 for the node's limit."""
-        return self.duration_ms("statement_timeout")
 
     def duration_ms(self, name: str) -> int:
         if self._now[name] == "0":
@@ -106,23 +107,20 @@ class SessionSettings:
 
     def check_output_formats(self, result: pa.Table) -> None:
         """Refuses a result that the client expects in a format that the node lacks."""
-        for name, (printed, supported, _) in FORMATS.items():
-            if self._now[name] not in supported and any(
-                types.postgres_type_for_arrow(one) in printed for one in result.schema.types
-            ):
+        for name in self._missing_formats:
+            printed, supported, _ = FORMATS[name]
+            if any(types.postgres_type_for_arrow(one) in printed for one in result.schema.types):
                 message = f"{name} = {self._now[name]} is not supported, and the result has a column that needs it"
                 raise SqlError("0A000", message, f"SET {name} = {supported[0]}")
 
     # ---- the transaction ----
 
     def _transaction_mode(self, name: str) -> str:
-        return self._modes.get(name) or self._now[f"default_{name}"]
+        return self._modes.get(name) or self._default_modes[name]
 
     def _freeze_transaction_modes(self) -> None:
         """Freezes the transaction's modes, so that new defaults affect only later transactions."""
-        for name in MODES:
-            if name not in self._modes:
-                self._modes[name] = self._now[f"default_{name}"]
+        self._modes = self._default_modes | self._modes
 
     def _set_transaction_mode(self, name: str, value: str) -> None:
         is_late = self._has_queried or len(self._saved) > 1
@@ -166,6 +164,7 @@ class SessionSettings:
         saved = self._saved[places[-1]]
         if roll_back:
             self._now, self._lasting = dict(saved.now), dict(saved.lasting)
+            self._interpret_values()
         self._modes = dict(saved.modes)
         del self._saved[places[-1] + roll_back :]
         return saved.writes
@@ -178,6 +177,7 @@ class SessionSettings:
         if saved:
             self._lasting = self._lasting if commit else saved[0].lasting
             self._now = dict(self._lasting)
+            self._interpret_values()
         return bool(saved)
 
     # ---- SHOW, SET and RESET ----
@@ -205,6 +205,7 @@ class SessionSettings:
             return
         self._save_initial_values()
         self._now[name] = value
+        self._interpret_values()
         if not local:
             self._lasting[name] = value
 
@@ -214,6 +215,7 @@ class SessionSettings:
         if name == "all":
             self._save_initial_values()
             self._now, self._lasting = dict(self._first), dict(self._first)
+            self._interpret_values()
         else:
             self.put(name, self._now[f"default_{name}"] if name in MODES else self._first.get(name, ""), local)
 

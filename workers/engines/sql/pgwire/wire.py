@@ -20,6 +20,8 @@ PASSWORD = b"R\0\0\0\x08\0\0\0\x03"  # requests a cleartext password, since the 
 PARSED, BOUND, CLOSED, NO_ROWS, EMPTY, SUSPENDED = (kind + b"\0\0\0\4" for kind in (b"1", b"2", b"3", b"n", b"I", b"s"))
 HEAD, COUNT, SIZE = struct.Struct(">ci"), struct.Struct(">H"), struct.Struct(">i")
 UNNAMED_PORTAL, ALL_OF_UNNAMED = b"P\0", bytes(5)  # the bodies of Describe and Execute that drivers usually send
+DESCRIBE_AND_EXECUTE = b"D\0\0\0\6" + UNNAMED_PORTAL + b"E\0\0\0\x09" + ALL_OF_UNNAMED
+USUAL_ENDING = DESCRIBE_AND_EXECUTE + b"S"  # what most drivers send after Bind
 TRUNCATED, NOT_UTF8 = ("08P01", "a message is truncated"), ("22021", "a string is not valid UTF-8")
 ERROR_FIELDS = {
     "detail": "D", "hint": "H", "schema": "s", "table": "t", "column": "c", "constraint": "n", "routine": "R",
@@ -118,7 +120,8 @@ def parse_bind(body: bytes) -> tuple[str, str, list[int], list[bytes | None], li
         portal, statement = body.split(b"\0", 2)[:2]
         at = len(portal) + len(statement) + 2
         *forms, count = struct.unpack_from(f">{COUNT.unpack_from(body, at)[0]}hH", body, at + 2)
-        values, at = list[bytes | None](), at + 4 + 2 * len(forms)
+        values: list[bytes | None] = []
+        at += 4 + 2 * len(forms)
         for _ in range(count):
             (size,) = SIZE.unpack_from(body, at)
             at += 4 + max(size, 0)
