@@ -12,6 +12,7 @@ import pytest
 from tests.process.node import Node, wait_for
 from tests.process.test_postgresql import again, connected
 from tests.process.test_sql_plans import outcome
+from workers.engines.sql.read.direct import ROWS_MAX
 
 pytestmark = pytest.mark.process
 
@@ -118,6 +119,22 @@ def test_reads_beside_a_writer_show_one_instant(node, client):
         for source in ("t", "t LEFT JOIN names ON names.id = tenant") * 20:
             (last, mark), before = client.execute(f"SELECT t.id, n FROM {source} ORDER BY t.id DESC LIMIT 2")
             assert mark == last and before in [(last - 1, last), (2499, 0)]
+
+
+def test_reads_by_keys_and_ranges_see_a_commit_whole(node, client):
+    client.execute("INSERT INTO t SELECT i, 800, i, 0 FROM range(3000, 3008) r(i)")
+    with writing(node, "UPDATE t SET n = {0}, day = -day WHERE tenant = 800"):
+        for test in (f"id IN {tuple(range(3000, 3009))}", "id >= 3000", "tenant = 800 ORDER BY day LIMIT 8") * 30:
+            ids, marks = zip(*client.execute(f"SELECT id, n FROM t WHERE {test}"), strict=True)
+            assert sorted(ids) == [*range(3000, 3008)] and len({*marks}) == 1
+
+
+@pytest.mark.parametrize("binary", [False, True])
+@pytest.mark.parametrize("count", [0, 1, 33, ROWS_MAX, ROWS_MAX + 1])
+def test_pages_of_any_size_have_all_their_rows(client, binary, count):
+    rows = [(n, START + timedelta(seconds=n), b"/%d" % n) for n in range(count)]
+    for rest in (f"ORDER BY made LIMIT {count}", f"WHERE id < {count} ORDER BY id"):
+        assert client.execute(f"SELECT id, made, code FROM t {rest}", binary=binary).fetchall() == rows
 
 
 @pytest.mark.parametrize(

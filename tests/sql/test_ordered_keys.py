@@ -9,7 +9,14 @@ from workers.engines.sql.ddl.definitions import NOT_ORDERED, SchemaDraft
 from workers.engines.sql.parse.owned_ddl import parse
 from workers.engines.sql.schema.table import Direction, Index
 from workers.engines.sql.txn.marks import ConnectionPool, KeyClient
-from workers.engines.sql.values.ordered_keys import OrderedIndex, directed, row_key_of_member, value_encoder
+from workers.engines.sql.values.ordered_keys import (
+    OrderedIndex,
+    directed,
+    new_entries,
+    ordered_indexes,
+    row_key_of_member,
+    value_encoder,
+)
 
 STORED = {
     "smallint": "7fffffffffffffff",
@@ -54,6 +61,16 @@ def test_an_entry_keeps_its_bytes():
     bucket, member = OrderedIndex(table, table.indexes[0]).entry("sql:table:t:42", ["7", "a", None])
     assert (bucket, member) == (b"sql:index:t:order:1:0", bytes.fromhex("018000000000000007 019effff 02 02 3432 0002"))
     assert row_key_of_member(table, member) == "sql:table:t:42"
+
+
+@pytest.mark.parametrize("kind", ASCENDING)
+@pytest.mark.parametrize("index", ["a, b, id", "b, a DESC, id DESC"])
+def test_a_batch_gets_the_entries_of_its_single_rows(kind, index):
+    (table,) = drafted(f"id int PRIMARY KEY, a {kind}, b text", index).tables
+    for texts in (ASCENDING[kind], [None, *ASCENDING[kind]]):
+        rows = {f"sql:table:t:{at}": [str(at), text, "same"] for at, text in enumerate(texts)}
+        single = [one.entry(*row) for one in ordered_indexes(table) for row in rows.items()]
+        assert [*new_entries(table, [*rows], [*rows.values()])] == single
 
 
 def test_beside_older_nodes_an_index_has_no_order():

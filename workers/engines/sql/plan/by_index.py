@@ -22,7 +22,13 @@ from workers.engines.sql.values.conversion import arrow_type, convert_texts
 from workers.engines.sql.values.result_types import as_extension_type, is_extension_type
 from workers.engines.sql.values.scalars import BOOLEAN, TEXT, UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
-from workers.engines.sql.values.text_rows import TextRows, encode_text_value, encoder_for_column
+from workers.engines.sql.values.text_rows import (
+    StoredRow,
+    TextRows,
+    decode_values,
+    encode_text_value,
+    encoder_for_column,
+)
 
 Row = tuple[str, Texts]  # a key and its row
 
@@ -150,6 +156,8 @@ class OutputList:
                 self._writers = [
                     writer(self._column_at(one)) if isinstance(one, int) else encode_text_value for one in self.items
                 ]
+        self._places = [one for one in self.items if isinstance(one, int)]
+        self.shows_stored_texts = {*self._writers} == {str.encode}
 
     @staticmethod
     def _compile_target(target: Tree, compiler: Compiler) -> Sequence[int | Compute]:
@@ -190,6 +198,15 @@ class OutputList:
                 ]
                 return TextRows(self.schema, cells, partial(self._build_table, self.schema, columns))
         return self._build_table(self.schema, columns)
+
+    def result_of_stored(self, schema: pa.Schema, rows: list[StoredRow]) -> pa.Table:
+        """Passes on the bytes of an owned table's rows. It needs `shows_stored_texts`."""
+        stored = [*zip(*rows, strict=True)] or [()] * self._width
+        cells = [*map(stored.__getitem__, self._places)]
+        return TextRows(schema, cells, partial(self._decode_table, schema, cells))
+
+    def _decode_table(self, schema: pa.Schema, cells: Sequence[Sequence[bytes | None]]) -> pa.Table:
+        return self._build_table(schema, [*map(decode_values, cells)])
 
     def _build_table(self, schema: pa.Schema, columns: Sequence[Sequence[Any]]) -> pa.Table:
         try:

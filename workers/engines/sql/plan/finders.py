@@ -137,6 +137,8 @@ class Window:
             )
             self._outputs += [("", place) for place in starred_columns(target["val"], compiler)] or [own]
         self._keys = [self._compile_sort_key(one["SortBy"]) for one in query.get("sortClause", ())]
+        self._has_positions = any("A_Const" in one["SortBy"]["node"] for one in query.get("sortClause", ()))
+        self._named_order: Order | None = None  # without positions, all statements of a shape have the same order
         bounds = (query.get(one, DEFAULT.node) for one in ("limitOffset", "limitCount"))
         self._bounds = [compiler.without_row().compile_as(one, "BIGINT") for one in bounds]
         self._is_limited = "limitOffset" in query or "limitCount" in query
@@ -159,11 +161,13 @@ class Window:
         return lambda _: place, direction
 
     def order(self, frame: EvaluationInputs) -> Order:
-        if not self._keys:
-            return ()
+        if self._named_order is not None:
+            return self._named_order
         found = tuple([(place(frame), direction) for place, direction in self._keys])
         if any(place is None for place, _ in found):
             raise UnsupportedByPlan
+        if not self._has_positions:
+            self._named_order = found
         return found
 
     def rows(self, frame: EvaluationInputs) -> slice:

@@ -99,6 +99,11 @@ class RangeSearch(FilteredSearch):
         self._bounds = [one for one in conditions.bounds if self._free and one.places[0] == self._free[0][0]]
         super().__init__(clause, [*(one.term for one in self._equalities), *(one.term for one in self._bounds)])
         self.backwards = self._splits_nulls = False
+        self._own_order = tuple(
+            itertools.takewhile(
+                lambda one: has_encoded_order(self.table.columns[one[0]], clause.compiler.dialect.postgres), self._free
+            )
+        )
         wanted = [one for one in order or () if one[0] not in fixed]
         matched = self._match_order(wanted, clause.compiler.dialect.postgres)
         self.is_sorted = order is not None and (matched > 0 or not wanted)  # the first rows of each range suffice
@@ -121,6 +126,10 @@ class RangeSearch(FilteredSearch):
             elif backwards != self.backwards or not nulls_agree:
                 return at
         return min(len(wanted), len(self._free))
+
+    def gives_order(self, order: Order) -> bool:
+        """Whether the entries of one range come in the query's order."""
+        return not self.has_ties if self.is_sorted else order == self._own_order[: len(order)]
 
     def ranges(self, frame: EvaluationInputs) -> list[KeyRange]:
         """Disjoint ranges of sort keys."""

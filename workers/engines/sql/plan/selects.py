@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 import pyarrow as pa
 
@@ -26,13 +26,16 @@ from workers.engines.sql.plan.finders import (
     promise,
     sources_of,
 )
+from workers.engines.sql.plan.searches import Order, Search
 from workers.engines.sql.schema.table import Direction, Table
 from workers.engines.sql.values.ordered_keys import INVALID_TEXT, comparable_values, has_encoded_order
 from workers.engines.sql.values.scalars import UnsupportedByPlan, parser_for_column
 from workers.engines.sql.values.storing import Texts
+from workers.engines.sql.values.text_rows import StoredRow
 
 UNSORTED_CLAUSES = PLAIN_QUERY | {"targetList", "fromClause", "whereClause"}
 QUERY_CLAUSES = UNSORTED_CLAUSES | {"sortClause", "limitCount", "limitOffset"}
+T = TypeVar("T")
 
 
 @cached_on_argument
@@ -80,17 +83,27 @@ class PlannedSelect:
         self._output = None if counts else OutputList(query["targetList"], self.finder.compiler)
         self._window = Window(query, self.finder.compiler)
         self.schema: pa.Schema | None = None  # the result columns that duckdb describes
+        self.shows_stored_texts = self._output is not None and self._output.shows_stored_texts and not self._is_extreme
 
     def lookup(self, frame: EvaluationInputs) -> Lookup:
         return Lookup(self.finder, self._window.order(frame), self._window.rows(frame).stop if self._output else None)
 
-    def _sorted(self, rows: list[Row], place: int, direction: Direction) -> list[Row]:
+    def first_search(self, frame: EvaluationInputs) -> tuple[Search, Order, slice]:
+        """The best search of `lookup`, the order, and which of the sorted rows are shown."""
+        order, shown = self._window.order(frame), self._window.rows(frame)
+        return self.finder.searches(order if shown.stop is not None and self._output else None)[0], order, shown
+
+    def _sorted(self, rows: list[T], texts: list[Any], place: int, direction: Direction) -> list[T]:
+        """`texts` has each row's value in the column at this place."""
         compiler = self.finder.compiler
         if not has_encoded_order(column := compiler.column_at(place), compiler.dialect.postgres):
             raise UnsupportedByPlan
-        nulls = [row for row in rows if place != KEY_PLACE and row[1][place] is None]
-        others = [row for row in rows if row[1][place] is not None] if nulls else rows
-        texts: list[Any] = [key if place == KEY_PLACE else row[place] for key, row in others]
+        nulls: list[T] = []
+        others = rows
+        if None in texts:
+            nulls = [row for row, text in zip(rows, texts, strict=True) if text is None]
+            others = [row for row, text in zip(rows, texts, strict=True) if text is not None]
+            texts = [text for text in texts if text is not None]
         try:
             values = (
                 comparable_values(column, texts)
@@ -106,8 +119,17 @@ class PlannedSelect:
     def sorted_rows(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> list[Row]:
         rows = [*found.items()]
         for place, direction in reversed(self._window.order(frame)):
-            rows = self._sorted(rows, place, direction)
+            texts = [key if place == KEY_PLACE else row[place] for key, row in rows]
+            rows = self._sorted(rows, texts, place, direction)
         return rows
+
+    def result_of_stored(self, rows: list[StoredRow], order: Order, shown: slice) -> pa.Table:
+        """Like `result`, for rows that need no decoding because of `shows_stored_texts`."""
+        assert self._output is not None
+        for place, direction in order[::-1]:
+            texts = [None if row[place] is None else row[place].decode() for row in rows]
+            rows = self._sorted(rows, texts, place, direction)
+        return self._output.result_of_stored(self.schema, rows[shown])
 
     def result(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> tuple[pa.Table, list[Row]]:
         """Sorts, limits and projects the matching rows. Also returns those that it shows."""

@@ -28,7 +28,7 @@ from workers.engines.sql.read.owned_reads import (
 )
 from workers.engines.sql.read.pages import Page, build_page, covered_span
 from workers.engines.sql.schema.table import Command, Table
-from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
+from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard, local_fence
 from workers.engines.sql.txn.marks import NEVER_HOLDS, KeyClient, Marks, watch_names_for_prefix
 from workers.engines.sql.txn.ranges import SeenRange, read_command
 from workers.engines.sql.txn.transaction import StaleRead, StatementStep, Transaction
@@ -117,22 +117,6 @@ class PlannedQueryRunner:
         self._transaction, self._fences, self._keys, self._frame = transaction, fences, keys, frame
         self.marks, self._ranges = Marks(), list[SeenRange]()
         self.reads = list[tuple[Table, Search | None, Rows]]()
-
-    async def read_one(self, lookup: Lookup) -> Rows:
-        """The joined rows of a query's only lookup. If one command reads them, nothing needs to be verified."""
-        search, transaction = lookup.searches[0], self._transaction
-        if isinstance(search, IndexSearch) and search.names_rows and search.table.is_owned:
-            is_alone = not (
-                lookup.finder.joins or lookup.subqueries or transaction.is_isolated or transaction.has_written
-            )
-            with suppress(UnsupportedByPlan):  # another search may serve
-                if is_alone and len(keys := search.index_entry_keys(self._frame)) == 1:
-                    try:
-                        (reply,) = await self._keys.call([(b"HMGET", keys[0].encode(), *search.table.encoded_paths)])
-                    finally:
-                        self._keys.release()
-                    return search.filter_rows(self._frame, {keys[0]: row} if (row := decode_row_reply(reply)) else {})
-        return (await self.read([lookup]))[0]
 
     async def read(
         self, lookups: Sequence[Lookup], locks: bool = False, listed: Sequence[tuple[Table, list[str]]] = ()
@@ -267,7 +251,7 @@ class PlannedQueryRunner:
         A local bucket comes first, since the node sends the script's other reads together only once it has a reply
         (csrc/groups/scripts/optimistic.h). The fence beside that bucket needs no other worker either."""
         buckets = self._keys.local_first(search.layout.buckets)
-        fence = fence_key_in_same_vshard(table, buckets[0].decode()).encode()
+        fence = local_fence(self._keys, table, search.layout.buckets)
         spans = [one._replace(buckets=buckets) if len(one.buckets) > 1 else one for one in spans]
         command = read_command(table, spans, RANGE_ROWS_MAX, limit, search.backwards)
         try:

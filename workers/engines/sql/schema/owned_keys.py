@@ -63,6 +63,10 @@ class IndexKeyBuilder:
         end = encode_key_values(self.columns, values)
         return None if end is None else self._prefix + end
 
+    def keys_of_integers(self, values: Sequence[int]) -> list[str]:
+        """The distinct keys for values of the only column. An integer needs no escapes."""
+        return [f"{self._prefix}{one}" for one in dict.fromkeys(values)]
+
     def key(self, row: Values | None) -> str | None:
         return None if row is None else self.key_of_values([row[place] for place in self._places])
 

@@ -29,6 +29,7 @@ from workers.engines.sql.plan.finders import Source
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import IndexSearch
 from workers.engines.sql.plan.selects import PlannedSelect, plan_select, queried_tables
+from workers.engines.sql.read.direct import direct_query
 from workers.engines.sql.read.index_reads import EntriesChanged, IndexReader
 from workers.engines.sql.read.locking_reads import RowLocker, Views, skipping_strength
 from workers.engines.sql.read.selections import NeedsSnapshot
@@ -73,7 +74,7 @@ class Queries:
     """The queries of one session."""
 
     def __init__(self, state: SessionState) -> None:
-        self._state = state
+        self._state, self._keys = state, KeyClient(state.node.connections)
         self.views = Views()  # the views of the running statement's locking clauses
         self.common = dict[str, pa.Table]()  # the results of its WITH entries, if it writes
         self._query: Query | None = None
@@ -111,35 +112,45 @@ class Queries:
         if not sources or (not locker and "lockingClause" in statement.fields):
             return None
         bound = state.bind_plan(statement, parameters)
-        name, runner, frame = sources[0].name, state.query_runner(bound.frame), bound.frame
+        frame, found = bound.frame, None
         try:
             with self._limit_selection():
                 visible, known = await state.visible_tables(names), bound.plan.query
                 selection: PlannedSelect = (
                     known[1] if known and known[0] is visible else await self._plan(statement, sources, bound, visible)
                 )
-                lookup = selection.lookup(frame)
-                if not locker:
-                    matching = await runner.read_one(lookup)
-            if locker and (strength := skipping_strength(statement)) and selection.tables[0].is_owned:
-                wanted = ROWS_MAX if lookup.wanted is None else lookup.wanted
-                first_rows = partial(self._first_rows, selection, frame)
-                matching, locker = await locker.claim_rows(selection.tables[0], strength, wanted, first_rows), None
-            elif locker:
-                if isinstance(search := lookup.searches[0], IndexSearch) and search.names_rows:
-                    with self._limit_selection(TIMED_OUT if state.timeout_ms else UNREACHABLE):
-                        if await locker.can_read_unlocked(statement, name, search.index_entry_keys(frame)):
-                            locker = None
-                with self._limit_selection():
-                    (matching,) = await runner.read([lookup], bool(locker))
-            found, rows = selection.result(frame, matching)
+                if not (locker or state.transaction.is_isolated or state.transaction.has_written):
+                    found = await direct_query(selection).run(self._keys, state.node.fences, frame)
+                if found is None and not locker:
+                    (matching,) = await state.query_runner(frame).read([selection.lookup(frame)])
+                    found, _ = selection.result(frame, matching)
+            if locker and (found := await self._select_locked(statement, selection, frame, locker)) is None:
+                return None
         except UnsupportedByPlan as why:
             self._unindexed = statement.text if isinstance(why, NeedsSnapshot) else ""
             return None
-        if locker and not await locker.lock_read_rows(statement, name, [key for key, _ in rows], runner.marks):
-            return None
         # A block may have claimed a table, and stored uncommitted rows.
         return found if await state.visible_tables(names) == visible else None
+
+    async def _select_locked(
+        self, statement: postgres.Statement, selection: PlannedSelect, frame: EvaluationInputs, locker: RowLocker
+    ) -> pa.Table | None:
+        """Returns None if the rows could not be locked as they were read. Raises UnsupportedByPlan."""
+        lookup, table, runner = selection.lookup(frame), selection.tables[0], self._state.query_runner(frame)
+        if (strength := skipping_strength(statement)) and table.is_owned:
+            wanted = ROWS_MAX if lookup.wanted is None else lookup.wanted
+            claimed = await locker.claim_rows(table, strength, wanted, partial(self._first_rows, selection, frame))
+            return selection.result(frame, claimed)[0]
+        name, locks = table.name.lower(), True
+        if isinstance(search := lookup.searches[0], IndexSearch) and search.names_rows:
+            with self._limit_selection(TIMED_OUT if self._state.timeout_ms else UNREACHABLE):
+                locks = not await locker.can_read_unlocked(statement, name, search.index_entry_keys(frame))
+        with self._limit_selection():
+            (matching,) = await runner.read([lookup], locks)
+        found, rows = selection.result(frame, matching)
+        if locks and not await locker.lock_read_rows(statement, name, [key for key, _ in rows], runner.marks):
+            return None
+        return found
 
     def _limit_selection(self, late: tuple[str, ...] = TIMED_OUT) -> SelectionLimit:
         self._selection_limit = SelectionLimit(self._state, late)

@@ -14,6 +14,7 @@ import re
 from collections.abc import Awaitable, Callable
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.schema.owned_keys import fence_key
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.marks import KeyClient, Marks, hash_tag_of_same_vshard, hash_tags
@@ -33,6 +34,19 @@ class TableRedefined(SqlError):
 
 def fence_key_in_same_vshard(table: Table, key: str) -> str:
     return fence_key(table, hash_tag_of_same_vshard(key))
+
+
+def local_fence(keys: KeyClient, table: Table, buckets: tuple[bytes, ...]) -> bytes:
+    """The fence beside one of an index's buckets, if possible in this worker."""
+    known, bucket = _fences_by_bucket(table), keys.local_first(buckets)[0]
+    if bucket not in known:
+        known[bucket] = fence_key_in_same_vshard(table, bucket.decode()).encode()
+    return known[bucket]
+
+
+@cached_on_argument
+def _fences_by_bucket(_: Table) -> dict[bytes, bytes]:
+    return {}
 
 
 def fenced_table_name(name: bytes) -> str | None:

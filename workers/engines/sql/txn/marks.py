@@ -125,9 +125,7 @@ class KeyClient:
                 replies = await self._send(commands, anew)
             except OSError:
                 continue
-            if ErrorReply not in map(type, replies):
-                return replies
-            return _raise_errors([None if _is_wrong_type(one) else one for one in replies])
+            return _checked_replies(replies)
         raise SqlError(CONFLICT[0], "the worker did not answer", CONFLICT[2])
 
     async def increment_counter(self, key: bytes, amount: int) -> int:
@@ -158,6 +156,13 @@ class KeyClient:
         found = _parse_key_versions(replies[len(reads) :])
         self._watched = dict(found)
         return replies[: len(reads)], found
+
+    async def read_atomically(self, reads: Sequence[Command], names: Iterable[bytes] = ()) -> tuple[list[Any], Marks]:
+        """Like `read_then_watch`, with all reads at one instant."""
+        replies, marks = await self.read_then_watch([(b"MULTI",), *reads, (b"EXEC",)], names)
+        if replies[-1] is None:
+            raise SqlError(*CONFLICT)
+        return _checked_replies(replies[-1]), marks
 
     async def read_if_unchanged(
         self, earlier: Marks, names: Sequence[bytes], reads: Sequence[Command]
@@ -231,6 +236,13 @@ def _parse_key_versions(replies: list[bytes]) -> Marks:
 
 def _is_wrong_type(reply: Any) -> bool:
     return isinstance(reply, ErrorReply) and reply.line.startswith(WRONG_TYPE)
+
+
+def _checked_replies(replies: list[Any]) -> list[Any]:
+    """Replaces the error for a key of another type by None, and raises any other."""
+    if ErrorReply not in map(type, replies):
+        return replies
+    return _raise_errors([None if _is_wrong_type(one) else one for one in replies])
 
 
 def _raise_errors(replies: list[Any]) -> list[Any]:

@@ -31,9 +31,13 @@ def data_row_messages(table: pa.Table, binary: Sequence[bool], cells: Cells) -> 
     )
 
 
-def encode_data_rows(columns: list[list[Any]]) -> bytes:
+def encode_data_rows(columns: Sequence[Sequence[Any]]) -> bytes:
     """Each value is bytes or None."""
-    parts, count = list[Iterable[bytes]](), len(columns)
+    count = len(columns)
+    if count and len(columns[0]) == 1:
+        body = b"".join([NULL if value is None else pack_length(len(value)) + value for (value,) in columns])
+        return pack_head(b"D", len(body) + 6, count) + body
+    parts: list[Iterable[bytes]] = []
     for column in columns:
         if None in column:
             parts.append([NULL if value is None else pack_length(len(value)) + value for value in column])

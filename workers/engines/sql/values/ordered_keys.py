@@ -9,12 +9,13 @@ from __future__ import annotations
 import math
 import struct
 import zlib
-from collections.abc import Callable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import partial
-from itertools import groupby, islice
+from itertools import chain, repeat
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -27,6 +28,7 @@ from workers.engines.sql.schema.table import INTEGERS, Column, Command, Directio
 from workers.engines.sql.schema.times import parse_interval, parse_time
 from workers.engines.sql.values.conversion import EPOCH, parse_date_as_days, parse_float, parse_timestamp_as_micros
 from workers.engines.sql.values.scalars import BOOLEAN, DECIMAL, DOUBLE, TEXT, ZONED, base_type_name
+from workers.engines.sql.values.text_rows import StoredRow
 
 Encode = Callable[[str], bytes]
 Entry = tuple[bytes, bytes]  # the key of a bucket, and a member
@@ -44,6 +46,7 @@ INVALID_TEXT = (
     LookupError,
 )  # what an encoder raises for another type
 MEMBERS_MAX = 1_000  # in one command
+MISFIT = "40001", "a stored value does not fit its column", "nothing was written: try again"
 
 
 def _encode_integer(value: int | None, size: int = 8) -> bytes:
@@ -127,6 +130,17 @@ def directed(value: bytes | None, direction: Direction) -> bytes:
     return VALUE + (value.translate(INVERTED) if direction.descends else value)
 
 
+def _column_parts(
+    values: list[Any], encode: Encode, direction: Direction, as_text: Callable[[Any], str]
+) -> list[bytes]:
+    """The parts of sort keys for the stored values of one column. Raises one of INVALID_TEXT."""
+    if len(values) > 1 and values.count(values[0]) == len(values):
+        return _column_parts(values[:1], encode, direction, as_text) * len(values)
+    if direction.descends or None in values:
+        return [directed(None if one is None else encode(as_text(one)), direction) for one in values]
+    return [VALUE + encode(text) for text in map(as_text, values)]
+
+
 def successor(prefix: bytes) -> bytes:
     """The first string after all sort keys that begin with the prefix."""
     kept = prefix.rstrip(END)
@@ -147,12 +161,23 @@ class KeyRange(NamedTuple):
         return KeyRange(self.buckets, self.low[:SORT_KEY_BYTES], high)
 
 
+def _member_ending(prefix: str, key: str) -> bytes:
+    """Among equal values shorter keys come first, so serial numbers are in their order."""
+    end = key[len(prefix) :].encode()
+    return b"%c%b%b" % (min(len(end), 255), end, len(end).to_bytes(2))
+
+
 def sort_key_of_member(member: bytes) -> bytes:
     return member[: -3 - int.from_bytes(member[-2:])]
 
 
 def row_key_of_member(table: Table, member: bytes) -> str:
     return table.prefix + member[-2 - int.from_bytes(member[-2:]) : -2].decode(errors="replace")
+
+
+def row_keys_of_members(table: Table, members: list[bytes]) -> list[bytes]:
+    prefix = table.prefix.encode()
+    return [prefix + one[-2 - 256 * one[-2] - one[-1] : -2] for one in members]
 
 
 class OrderedIndex:
@@ -175,27 +200,36 @@ class OrderedIndex:
                     found.append(VALUE + encode(text))
             return found
         except INVALID_TEXT:
-            raise SqlError(
-                "40001", "a stored value does not fit its column", "nothing was written: try again"
-            ) from None
+            raise SqlError(*MISFIT) from None
 
-    def _bucket(self, first: bytes) -> bytes:
+    def are_members_of(self, members: list[bytes], rows: list[StoredRow]) -> bool:
+        """Whether each member has the whole sort key of its row."""
+        if max(map(len, members), default=0) > SORT_KEY_BYTES:
+            return False
+        try:
+            columns = [
+                _column_parts([*map(itemgetter(place), rows)], encode, direction, bytes.decode)
+                for place, encode, direction in self._columns
+            ]
+        except INVALID_TEXT:
+            return False
+        return all(map(bytes.startswith, members, map(b"".join, zip(*columns, strict=True))))
+
+    def bucket(self, first: bytes) -> bytes:
         return self.buckets[zlib.crc32(first) % len(self.buckets)]
 
     def member(self, key: str, sort_key: bytes) -> bytes:
-        """Among equal values shorter keys come first, so serial numbers are in their order."""
-        end = key[len(self._prefix) :].encode()
-        return b"%b%c%b%b" % (sort_key[:SORT_KEY_BYTES], min(len(end), 255), end, len(end).to_bytes(2))
+        return sort_key[:SORT_KEY_BYTES] + _member_ending(self._prefix, key)
 
     def entry(self, key: str, row: Values) -> Entry:
         parts = self.parts(row)
-        return self._bucket(parts[0]), self.member(key, b"".join(parts))
+        return self.bucket(parts[0]), self.member(key, b"".join(parts))
 
     def range_of(self, values: Sequence[bytes | None]) -> KeyRange:
         """The rows whose first columns have these encoded values."""
         parts = [*map(directed, values, self.directions)]
         prefix = b"".join(parts)
-        return KeyRange((self._bucket(parts[0]),) if parts else self.buckets, prefix, successor(prefix))
+        return KeyRange((self.bucket(parts[0]),) if parts else self.buckets, prefix, successor(prefix))
 
 
 @cached_on_argument
@@ -204,11 +238,32 @@ def ordered_indexes(table: Table) -> list[OrderedIndex]:
     return [OrderedIndex(table, one) for one in table.indexes if one.buckets]
 
 
+def new_entries(table: Table, keys: list[str], rows: Sequence[Values]) -> Iterator[Entry]:
+    """The entries of many rows in all indexes. Shared columns are encoded once. Raises SqlError."""
+    endings, parts = [_member_ending(table.prefix, key) for key in keys], dict[tuple[int, Direction], list[bytes]]()
+    for index in ordered_indexes(table):
+        own = [*zip(index.places, index.directions, strict=True)]
+        for place, direction in {*own} - parts.keys():
+            try:
+                texts = [row[place] for row in rows]
+                parts[place, direction] = _column_parts(texts, value_encoder(table.columns[place]), direction, str)
+            except INVALID_TEXT:
+                raise SqlError(*MISFIT) from None
+        sort_keys = map(b"".join, zip(*map(parts.__getitem__, own), strict=True))
+        members = [sort_key[:SORT_KEY_BYTES] + ending for sort_key, ending in zip(sort_keys, endings, strict=True)]
+        yield from zip(map(index.bucket, parts[own[0]]), members, strict=True)
+
+
 def entry_commands(added: Iterable[Entry], removed: Iterable[Entry] = ()) -> list[Command]:
     """The commands that change these entries. Each new member follows its score, 0."""
     found = list[Command]()
-    for name, entries, score in ((b"ZADD", added, (b"0",)), (b"ZREM", removed, ())):
-        for bucket, own in groupby(sorted(entries), itemgetter(0)):
-            while words := [word for _, member in islice(own, MEMBERS_MAX) for word in (*score, member)]:
-                found.append((name, bucket, *words))
+    for name, entries in ((b"ZADD", added), (b"ZREM", removed)):
+        by_bucket: dict[bytes, list[bytes]] = defaultdict(list)
+        for bucket, member in entries:
+            by_bucket[bucket].append(member)
+        for bucket, members in sorted(by_bucket.items()):
+            members.sort()
+            for at in range(0, len(members), MEMBERS_MAX):
+                some = members[at : at + MEMBERS_MAX]
+                found.append((name, bucket, *(chain(*zip(repeat(b"0"), some)) if name == b"ZADD" else some)))
     return found

@@ -6,7 +6,7 @@ Invariant: the texts are those that values/rows.py gives for that table.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from typing import Any
 
@@ -17,6 +17,8 @@ from workers.engines.sql.schema.table import INTEGERS, NUMERIC_SCALE, Column
 from workers.engines.sql.values import scalars
 from workers.engines.sql.values.scalars import BOOLEAN, TEXT, ZONED, UnsupportedByPlan
 
+StoredRow = Sequence[Any]  # the reply to HMGET: bytes or None for each column
+
 # An owned table stores these types in PostgreSQL's text format.
 SENT_AS_STORED = (*INTEGERS, UUID, JSON, JSONB, BYTEA, "DATE", "TIMESTAMP", ZONED, "TIME", "INTERVAL", "INET")
 
@@ -24,7 +26,9 @@ SENT_AS_STORED = (*INTEGERS, UUID, JSON, JSONB, BYTEA, "DATE", "TIMESTAMP", ZONE
 class TextRows:
     """Stands in for an Arrow table, which it builds only if more than its shape is needed."""
 
-    def __init__(self, schema: pa.Schema, cells: list[list[bytes | None]], build: Callable[[], pa.Table]) -> None:
+    def __init__(
+        self, schema: pa.Schema, cells: Sequence[Sequence[bytes | None]], build: Callable[[], pa.Table]
+    ) -> None:
         """cells: by column."""
         self.schema, self.cells, self._build = schema, cells, build
         self.num_columns, self.num_rows = len(cells), len(cells[0])
@@ -38,6 +42,10 @@ class TextRows:
 
     def __getitem__(self, column: int | str) -> Any:
         return self._table[column]
+
+
+def decode_values(values: Sequence[bytes | None]) -> list[str | None]:
+    return [None if one is None else one.decode() for one in values]
 
 
 def encode_text_value(value: bool | int | str) -> bytes:
