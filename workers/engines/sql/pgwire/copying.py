@@ -70,13 +70,17 @@ class CopyFormat:
         while found := self._line.match(data):
             line = bytes(found[1])
             del data[: found.end()]
-            yield (
-                None
-                if line == END_MARK
-                else [self._parse_cell(one) for one in self._cell.findall(line + self._delimiter)]
-            )
+            yield None if line == END_MARK else self._parse_line(line)
         if len(data) > ROW_BYTES_MAX:
             raise SqlError("54000", f"a row is longer than {ROW_BYTES_MAX >> 20} MiB, or a quote is not closed")
+
+    def _parse_line(self, line: bytes) -> Row:
+        try:
+            if self._quote in line:
+                return [*map(self._parse_cell, self._cell.findall(line + self._delimiter))]
+            return [None if cell == self._null else cell.decode() for cell in line.split(self._delimiter)]
+        except UnicodeDecodeError:
+            raise SqlError("22021", "a value is not valid UTF-8") from None
 
     def _parse_cell(self, cell: bytes) -> str | None:
         if cell == self._null:
@@ -85,10 +89,7 @@ class CopyFormat:
             cell = self._quoted.sub(lambda found: found[1].replace(self._quote * 2, self._quote), cell)
         elif self._quote in cell:
             cell = _ESCAPE.sub(_decode_escape, cell)
-        try:
-            return cell.decode()
-        except UnicodeDecodeError:
-            raise SqlError("22021", "a value is not valid UTF-8") from None
+        return cell.decode()
 
     def copy_data_messages(self, table: pa.Table) -> Iterator[bytes]:
         """Yields batches of CopyData messages, one message for each row."""
@@ -213,7 +214,7 @@ class CopyInBuffer:
             if len(row) != self._width:
                 raise SqlError("22P04", f"row {self._line} has {len(row)} values for {self._width} columns")
             self._rows.append(row)
-            self._bytes += sum(len(value) for value in row if value)
+            self._bytes += sum(map(len, filter(None, row)))
             if len(self._rows) == BATCH_ROWS or self._bytes > BATCH_BYTES:
                 rows, self._rows, self._bytes = self._rows, [], 0
                 yield rows

@@ -439,7 +439,10 @@ class Transaction:
 
     def has_row(self, key: str) -> bool | None:
         """Whether a row that was written exists; None if it was not written."""
-        return next((rows[key] is not None for rows in self._rows.values() if key in rows), None)
+        for rows in self._rows.values():
+            if key in rows:
+                return rows[key] is not None
+        return None
 
     def uncommitted_overlays(self, tables: list[Table]) -> dict[str, UncommittedRows]:
         """What the session's queries see in place of the stored rows."""

@@ -5,6 +5,7 @@ Invariant: conversion.py reads back exactly the value that was written. A value 
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from decimal import Decimal
 
@@ -21,12 +22,13 @@ from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, 
 from workers.engines.sql.values.parameters import format_array, parse_array
 from workers.engines.sql.values.result_types import extension_type_name
 from workers.engines.sql.values.rows import encode_column, shortest_float_texts
-from workers.engines.sql.values.scalars import READERS, ZONED, UnsupportedByPlan, normalize_text
+from workers.engines.sql.values.scalars import MOMENT, READERS, ZONED, UnsupportedByPlan, normalize_text
 from workers.engines.sql.wire import Dialect
 
 Texts = list[str | None]
 
 FEW_VALUES = 32  # Arrow is faster above this number of values
+WITHOUT_ZONE = re.compile(MOMENT)
 
 
 def column_values_as_text(values: pa.Array | pa.ChunkedArray) -> Texts:
@@ -61,7 +63,7 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
     if column.type == ZONED and dialect.zone != "UTC":
         given = [text and _in_time_zone(text, dialect.zone) for text in given]
     if column.type == "TIMESTAMP" and dialect.postgres:
-        given = [text and _clock_time(text) for text in given]
+        given = [text if not text or WITHOUT_ZONE.fullmatch(text) else _clock_time(text) for text in given]
     if all(text is None for text in given):
         return given
     texts = pa.array(given, pa.string())

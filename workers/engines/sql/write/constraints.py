@@ -18,7 +18,7 @@ from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_w
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix
 from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, Command, ForeignKey, Index, Table
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
-from workers.engines.sql.values.ordered_keys import Entry, entry_commands, ordered_indexes
+from workers.engines.sql.values.ordered_keys import Entry, entry_commands, new_entries, ordered_indexes
 from workers.engines.sql.values.storing import Texts
 
 
@@ -109,6 +109,8 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
 
 def ordered_entry_commands(table: Table, changes: Sequence[RowChange], keys: list[str]) -> list[Command]:
     """`keys` has the rows' keys after the changes."""
+    if len(new_rows := [new for _, old, new in changes if new and old is None]) == len(changes) > 1:
+        return entry_commands(new_entries(table, keys, new_rows))
     before, after = set[Entry](), set[Entry]()
     for index in ordered_indexes(table):
         for key, (old_key, old, new) in zip(keys, changes, strict=True):
@@ -149,6 +151,13 @@ def index_entry_commands(step: StatementStep) -> list[Command]:
 
 
 def row_write_commands(table: Table, key: str, old: Texts | None, new: Texts) -> list[Command]:
+    if old is None and not table.filling:
+        words = [b"HSET", key.encode()]
+        for field, text in zip(table.encoded_paths, new, strict=False):
+            if text is not None:
+                words += field, text.encode()
+        if len(words) > 2:
+            return [tuple(words)]
     before = old or [None] * len(new)
     fields = {one.path: text for one, text, was in zip(table.columns, new, before, strict=True) if text != was}
     if old is None:
