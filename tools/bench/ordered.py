@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice, product
@@ -16,7 +17,8 @@ from tools.bench.proc import process_cpu_seconds, process_tree
 
 ROWS, START = 200_000, datetime(2026, 1, 1)
 GROWTH, ROUND = 10, 100  # how much larger the large table is; statements that one server gets in a row
-IDLE_MS = 50  # the CPU time that an idle node may take in a second
+IDLE_MS, SETTLING_S = 50, 45  # the CPU time that an idle node may take in a second; the longest wait for that
+LOADERS, LOADED_ROWS = 4, 1_000  # connections that fill a table; rows that each sends at a time
 JOBS = """CREATE TABLE jobs (
     id bigint PRIMARY KEY, tenant int NOT NULL, made timestamp NOT NULL, state text, title text);
 CREATE INDEX ON jobs (made); CREATE INDEX ON jobs (tenant, made); CREATE INDEX ON jobs (state, made)"""
@@ -49,16 +51,27 @@ class Server(NamedTuple):
         work()
         return 1000 * (sum(map(process_cpu_seconds, processes)) - before_s)
 
-    def fill(self, table: str, rows: int) -> None:
-        with self.cursor.execute(JOBS.replace("jobs", table)).copy(f"COPY {table} FROM STDIN") as copy:
-            for n in range(rows):
-                copy.write_row((n, n // 20, START + timedelta(seconds=n), "new" if n % 2 else "done", f"job {n}"))
+    def fill(self, table: str, rows: int, loaders: int = LOADERS) -> None:
+        self.cursor.execute(JOBS.replace("jobs", table))
+        with ThreadPoolExecutor(loaders) as pool:
+            list(pool.map(partial(self._load, table, rows, loaders), range(loaders)))
         self.cursor.execute(f"ANALYZE {table}")
 
-    def settle(self) -> None:
-        """Waits until the work in the background is over, such as the start of processes."""
-        while self.cpu_ms(partial(time.sleep, 1)) > IDLE_MS:
-            pass
+    def _load(self, table: str, rows: int, loaders: int, loader: int) -> None:
+        with (
+            psycopg.connect(self.cursor.connection.info.dsn, autocommit=True) as connection,
+            connection.cursor().copy(f"COPY {table} FROM STDIN") as copy,
+        ):
+            for first in range(loader * LOADED_ROWS, rows, loaders * LOADED_ROWS):
+                copy.write("".join(map(_job_line, range(rows)[first : first + LOADED_ROWS])))
+
+    def settle(self) -> bool:
+        """Waits for the work in the background, such as the start of processes. Returns whether it is over."""
+        return any(self.cpu_ms(partial(time.sleep, 1)) <= IDLE_MS for _ in range(SETTLING_S))
+
+
+def _job_line(n: int) -> str:
+    return f"{n}\t{n // 20}\t{START + timedelta(seconds=n)}\t{'new' if n % 2 else 'done'}\tjob {n}\n"
 
 
 class Trial:
@@ -77,20 +90,21 @@ def compare_cpu(
     node: Server, postgresql: Server, other: Server | None, grows: bool, scale: float, count: int
 ) -> Iterator[str]:
     """Each statement runs `count` times to warm up, and as often again. `other` runs those that need no ordered index.
-    With `grows`, the node runs the others on a larger table too."""
+    With `grows`, the node runs those on `jobs` on a larger table too."""
     rows = int(ROWS * scale)
     for server in filter(None, (node, postgresql, other)):
         server.cursor.execute(BARE)
-        server.fill("jobs", rows)
+        server.fill("jobs", rows, 1 if server is postgresql else LOADERS)  # PostgreSQL's pages keep the rows' order
     if grows:
         node.fill("large", GROWTH * rows)
     for server in filter(None, (node, other)):
-        server.settle()
+        if not server.settle():
+            yield "A node is still busy in the background, which raises its figures."
     for name, text in STATEMENTS.items():
         trials = [ours := Trial(node, text, rows, count), theirs := Trial(postgresql, text, rows, count)]
         if other and name not in RANGES:
             trials.append(Trial(other, text, rows, count))
-        if grows and name in RANGES:
+        if grows and "jobs" in text:
             trials.append(Trial(node, text.replace("jobs", "large"), GROWTH * rows, count))
         for done, trial in product(range(0, 2 * count, ROUND), trials):
             trial.took_ms += trial.server.cpu_ms(trial.run_round) * (done >= count) / count
