@@ -42,7 +42,7 @@ typedef struct away { /* one group's commands to be forwarded, oldest first */
     bool declined;         /* this leader's log accepts nothing at present, so do not retry at once */
     bool has_no_steps;     /* no unsent command may overtake the others */
     uint64_t refused;      /* the newest term in which the presumed leader denied leading */
-    uint64_t moved_ms;     /* when the commands that wait to run here last came closer to that */
+    uint64_t moved_ms;     /* when the queued commands last came closer to running or leaving */
     forward_cmd *cursor;   /* the command before the one that the latest reply was for, or NULL */
 } away;
 

@@ -5,6 +5,8 @@
 #include "channels/pubsub.h"
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
+#include "clients/progress.h"
+#include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/refusal.h"
 
@@ -610,8 +612,46 @@ static void a_write_is_not_passed_on_after_its_deadline(const char *request, con
     cluster_end(&c);
 }
 
+/* After a failed handover, the leader has a new term, and new commands wait for the replies to those of the old one. */
+static void a_command_waits_as_long_as_the_one_before_it_makes_progress(void)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 2);
+    nd_engine *e = c.nodes[0].engine;
+    client slow = connect_to(&c.nodes[0]), next = connect_to(&c.nodes[0]);
+    c.cut[0][1] = true;
+    say_raw(&slow, "GET n\r\n");
+    while (!nd_engine_awaits_remote(e, 2))
+        go_on(&c, &slow, 1);
+    group *g = e->groups;
+    while (!g->away.sent)
+        g++;
+    c.cut[0][1] = false;
+    lead(&c, 2);
+    say_raw(&next, "INCR n\r\n");
+    while (!g->away.first->next)
+        go_on(&c, &next, 1);
+    uint8_t notice[REPLY_PREFIX + 1] = {[12] = 1, [REPLY_PREFIX] = PROGRESS_MADE};
+    put32(notice, g->away.first->id);
+    put32(notice + 4, g->first);
+    put32(notice + 8, ANSWERED);
+    for (uint32_t i = 0; i < 20; i++) {
+        now_us += e->cfg.deadline_ms * 1000 / 4;
+        ND_ASSERT(nd_engine_remote_receive(e, 2, ND_REMOTE_REPLIES, notice, sizeof notice, now_us, 0) >= 0);
+        ND_ASSERT(nd_engine_check_timeouts(e, now_us) >= 0);
+    }
+    connect_lanes(&c, 0, 1, false);
+    connect_lanes(&c, 0, 1, true);
+    hears(&c, &next, ":1\r\n");
+    client_end(&slow);
+    client_end(&next);
+    cluster_end(&c);
+}
+
 int main(void)
 {
+    a_command_waits_as_long_as_the_one_before_it_makes_progress();
     for (uint32_t is_proposed = 0; is_proposed < 2; is_proposed++) {
         a_write_is_not_passed_on_after_its_deadline("INCR n\r\n", "-UNKNOWN\r\n", is_proposed);
         a_write_is_not_passed_on_after_its_deadline("MULTI\r\nINCR n\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n-UNKNOWN\r\n",

@@ -27,6 +27,8 @@ static void relay_progress_notice(nd_engine *e, forward_cmd *k, uint8_t notice)
 {
     k->start_ms = (uint32_t)progress_start_ms(e, notice);
     k->is_slow |= notice == PROGRESS_SLOW;
+    if (!k->is_step) /* queued commands may be waiting for its reply */
+        vshard_group(e, k->req.vshard)->away.moved_ms = progress_now_ms(e);
     progress_send(e, &k->req.to, notice);
 }
 
@@ -178,7 +180,8 @@ static uint64_t command_moved_ms(const nd_engine *e, const group *g, const remot
 {
     if (r) { /* the lane delivers in order, so the answer to an earlier command counts, but not that to a later one */
         const bool follows = k->state == FORWARD_QUEUED || (int32_t)(k->id - r->answered_id) > 0;
-        return follows && r->answered_ms > r->moved_ms ? r->answered_ms : r->moved_ms;
+        const uint64_t lane_ms = follows && r->answered_ms > r->moved_ms ? r->answered_ms : r->moved_ms;
+        return k->state == FORWARD_QUEUED && g->away.moved_ms > lane_ms ? g->away.moved_ms : lane_ms;
     }
     if (g->leads && (g->open || g->sealed)) /* see forward_dispatch */
         return batches_moved_ms(e, g);
