@@ -103,7 +103,8 @@ class Process:
     def _handle_request(self, body: bytes) -> Any:
         request, receipt = _decode(body), None
         if isinstance(request, wire.ForwardedWrite):
-            request, receipt = request.work, request.receipt
+            receipt = request.receipt
+            request = request.work
         match request:
             case wire.RunQuery():
                 return self._run_query(request, receipt)
