@@ -8,6 +8,7 @@ import pytest
 from msgspec import structs
 
 from tests.sql.test_ordered_keys import drafted
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import parse
 from workers.engines.sql.plan.plans import PlanCache
 from workers.engines.sql.plan.selects import plan_select, queried_tables
@@ -79,3 +80,9 @@ def test_a_steady_range_is_listed_again_only_after_a_change():
     store.call = AsyncMock(wraps=store.call)
     assert [run(store) for _ in range(4)] == [b"xy"] * 4 and store.call.await_count == 2
     assert run(ChangingStore({}, ROWS | {"4": ("5", "w")})) == b"wx"
+
+
+def test_a_refused_transaction_leaves_the_query_to_the_other_ways():
+    store = ChangingStore({})
+    store.read_atomically = AsyncMock(side_effect=SqlError("53100", "the disk is full"))
+    assert prepared(2)(store) is None

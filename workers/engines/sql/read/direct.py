@@ -11,10 +11,12 @@ still has its entry's values, and the range has no further entries.
 from __future__ import annotations
 
 from itertools import chain
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
+from workers.engines.sql.database import TRANSIENT
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.plan.expressions import EvaluationInputs
 from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
@@ -22,7 +24,7 @@ from workers.engines.sql.plan.selects import PlannedSelect
 from workers.engines.sql.read.pages import covered_span
 from workers.engines.sql.schema.table import Command
 from workers.engines.sql.txn.fences import SchemaFenceCache, local_fence
-from workers.engines.sql.txn.marks import KeyClient
+from workers.engines.sql.txn.marks import KeyClient, Marks
 from workers.engines.sql.values.ordered_keys import SORT_KEY_BYTES, KeyRange, row_keys_of_members
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.text_rows import StoredRow, decode_values
@@ -82,7 +84,7 @@ class DirectQuery:
         if len(keys) == 1:
             replies = await client.call([(b"HMGET", keys[0].encode(), *paths)])
         elif 0 < len(keys) <= ROWS_MAX:
-            replies, _ = await client.read_atomically([(b"HMGET", key.encode(), *paths) for key in keys])
+            replies, _ = await _read_atomically(client, [(b"HMGET", key.encode(), *paths) for key in keys])
         else:
             return None
         return [row for row in replies if row and row.count(None) < len(row)]
@@ -133,7 +135,7 @@ class DirectQuery:
         reads: list[Command] = [(b"HMGET", key, *paths) for key in row_keys_of_members(table, members)]
         reads += [(b"ZLEXCOUNT", bucket, b"[" + low, b"(" + high) for bucket in buckets]
         fence = local_fence(client, table, search.layout.buckets)
-        replies, marks = await client.read_atomically(reads, [fence])
+        replies, marks = await _read_atomically(client, reads, fence)
         await fences.verify_definition_current(table, fence, marks[fence])  # another node may have dropped the index
         rows, counts = replies[: len(members)], replies[len(members) :]
         if None in replies or [None] * len(paths) in rows or sum(counts) != len(members):
@@ -144,6 +146,14 @@ class DirectQuery:
 @cached_on_argument
 def direct_query(selection: PlannedSelect) -> DirectQuery:
     return DirectQuery(selection)
+
+
+async def _read_atomically(client: KeyClient, reads: list[Command], *watched: bytes) -> tuple[list[Any], Marks]:
+    """Raises UnsupportedByPlan if the node refuses the transaction, as for its size, or its locks on a full disk."""
+    try:
+        return await client.read_atomically(reads, watched)
+    except SqlError as error:
+        raise error if error.code in TRANSIENT else UnsupportedByPlan() from None
 
 
 def _listing_commands(span: KeyRange, limit: int, backwards: bool) -> list[Command]:
