@@ -17,6 +17,7 @@ from redis.retry import Retry
 from tests.process.cluster import EQUAL, client, three_nodes
 from tests.process.loopfs import MIB, LoopFilesystem, unavailable
 from tests.process.node import wait_for
+from tests.seeds import run_seed
 from tools.support.cluster import ROOT, run_verb
 
 MASTERS = RedisCluster.PRIMARIES
@@ -137,7 +138,7 @@ def test_a_full_disk_of_one_member_stops_nobody(tmp_path: Path) -> None:
 def test_a_drill_of_all_faults_finds_nothing(tmp_path: Path) -> None:
     """Kill, pause, wipe, partition, transfer, replace, restart: histories are linearizable, replicas equal."""
     words = [sys.executable, "-m", "tools.drilling.drill", "mixed", "--times", "10", "--no-sql", "--no-arrays"]
-    words += ["--no-graphs", "--clients", "4", "--dir", str(tmp_path / "drill")]
+    words += ["--no-graphs", "--clients", "4", "--seed", str(run_seed()), "--dir", str(tmp_path / "drill")]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
