@@ -669,7 +669,7 @@ def graph(base: Path, nodes: int, workers: int, people: int, falkordb: Path | No
     type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
     help="For ordered: another built checkout, whose reads by key and inserts are compared.",
 )
-@click.option("--grows", is_flag=True, help="For ordered: also read ranges of a table with ten times the rows.")
+@click.option("--grows", is_flag=True, help="For ordered: also use a table with ten times the rows.")
 def queries(
     base: Path, postgresql: Path, only: tuple[str, ...], scale: float, rounds: int, other: Path | None, grows: bool
 ) -> None:
