@@ -13,7 +13,8 @@ WRITES = [  # spaces divide the tokens
     "UPDATE d SET a = a + 1 , s = 'z' WHERE id = 2 AND a BETWEEN 1 AND 3",
     "UPDATE d SET ( a , s ) = ( 7 , DEFAULT ) WHERE id = 1 OR a IS NULL RETURNING *",
     "UPDATE d SET a = CASE WHEN a > 1 THEN - a ELSE CAST ( '4' AS int ) END WHERE \"id\" <> 3 :: bigint",
-    "UPDATE d SET s = coalesce ( o . s , $$q$$ ) || E'\\n' FROM d o WHERE o . id = d . id + 1",
+    # The new value must not come from `o`: a damaged condition can match several rows, and any of them may be used.
+    "UPDATE d SET s = coalesce ( d . s , $$q$$ ) || E'\\n' FROM d o WHERE o . id = d . id + 1",
     "INSERT INTO d ( id , a ) VALUES ( 4 , 4 ) , ( 5 , DEFAULT ) RETURNING id",
     "INSERT INTO d VALUES ( 1 , 9 ) ON CONFLICT ( id ) DO UPDATE SET a = excluded . a WHERE d . a < 5",
     "INSERT INTO d ( id ) SELECT id + 2 FROM d WHERE id < 3 ON CONFLICT DO NOTHING",
