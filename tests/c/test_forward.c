@@ -2,6 +2,7 @@
  * who leads, whichever lanes there are.
  */
 #include "cluster_kit.h"
+#include "base/clock.h"
 #include "channels/pubsub.h"
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
@@ -649,8 +650,29 @@ static void a_command_waits_as_long_as_the_one_before_it_makes_progress(void)
     cluster_end(&c);
 }
 
+static void a_damaged_leader_leaves_the_reply_to_its_successor(const char *request, const char *reply)
+{
+    cluster c;
+    nd_clock_set(now_us);
+    cluster_start(&c);
+    nd_clock_set(now_us += 1000000); /* the receipts are older than the request */
+    lead(&c, 2);
+    nd_store_mark_damaged(c.nodes[1].engine->store, nd_slot_of((const uint8_t *)"n", 1) / 16);
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, request);
+    go_on(&c, &one, 1);
+    ND_ASSERT(!replies(&one));
+    lead(&c, 3);
+    hears(&c, &one, reply);
+    client_end(&one);
+    cluster_end(&c);
+    nd_clock_set(0);
+}
+
 int main(void)
 {
+    a_damaged_leader_leaves_the_reply_to_its_successor("GET n\r\n", "$-1\r\n");
+    a_damaged_leader_leaves_the_reply_to_its_successor("INCR n\r\n", ":1\r\n");
     a_command_waits_as_long_as_the_one_before_it_makes_progress();
     for (uint32_t is_proposed = 0; is_proposed < 2; is_proposed++) {
         a_write_is_not_passed_on_after_its_deadline("INCR n\r\n", "-UNKNOWN\r\n", is_proposed);

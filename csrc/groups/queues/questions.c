@@ -6,6 +6,7 @@
 #include "groups/log/batch.h"
 #include "groups/log/receipts.h"
 #include "groups/queues/remote_reply.h"
+#include "groups/rows/disk_damage.h"
 #include "groups/rows/run.h"
 #include "groups/upcalls.h"
 
@@ -87,7 +88,7 @@ bool questions_handle_request(nd_engine *e, const vshard_request *req)
 static bool can_never_answer(const nd_engine *e, const question *q)
 {
     const group *g = vshard_group(e, q->vshard);
-    return !g->leads || g->term != q->term || g->halted || g->stopped_at ||
+    return !g->leads || g->term != q->term || g->halted || g->stopped_at || disk_damage_in_group(e, g) ||
            timeout_has_elapsed(q->start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.forget_ms);
 }
 

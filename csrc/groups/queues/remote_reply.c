@@ -4,6 +4,7 @@
 #include "clients/progress.h"
 #include "engine/entry.h"
 #include "engine/remotes.h"
+#include "groups/rows/disk_damage.h"
 
 /* The largest reply to a forwarded command that is sent unsplit. A message has room for this much on top of the items
  * already queued in it. */
@@ -20,6 +21,25 @@ static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t
     memcpy(q + REPLY_PREFIX, p, n);
 }
 
+/* A replica with a damaged disk is about to lose its group, and an intact one can give the true reply. So the sender
+ * gets no error about this disk: it asks for a write's receipt, and sends anything else again. */
+static bool leaves_reply_to_successor(nd_engine *e, remote *r, const dest *to, const uint8_t *p, size_t n)
+{
+    static const char damaged[] = "is damaged on this node's disk", refused[] = "-CLUSTERDOWN ";
+    if (e->level < ND_LEVEL_RECEIPTS || !disk_damage_in_group(e, vshard_group(e, to->seq)) ||
+        !memmem(p, n, damaged, sizeof damaged - 1))
+        return false;
+    char unknown[ND_CMD_ERROR_BYTES];
+    snprintf(unknown, sizeof unknown, "-%s\r\n", e->texts[ND_TEXT_UNKNOWN]);
+    if (to->tag)
+        put_reply(r, to, ANSWERED, (const uint8_t *)unknown, strlen(unknown));
+    else if (!memcmp(p, refused, sizeof refused - 1))
+        put_reply(r, to, NOT_LEADER, p, 0);
+    else
+        return false;
+    return true;
+}
+
 void forward_reply_with_outcome(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
 {
     static const char too_large[] =
@@ -27,6 +47,8 @@ void forward_reply_with_outcome(nd_engine *e, const dest *to, uint32_t outcome, 
     remote *r = &e->remotes[to->src & ~SRC_REMOTE];
     if (!r->up || r->origin.gen != to->gen)
         return; /* the connection broke, so the sender has already failed or retried the command */
+    if (outcome == ANSWERED && disk_has_damage(e) && leaves_reply_to_successor(e, r, to, p, n))
+        return;
     for (; n > WHOLE_BYTES_MAX && e->level >= ND_LEVEL_REPLY_PARTS; p += PART_BYTES, n -= PART_BYTES)
         put_reply(r, to, TO_BE_CONTINUED, p, PART_BYTES);
     if (n > WHOLE_BYTES_MAX)
