@@ -1,4 +1,7 @@
 /* remote_reply.c: see remote_reply.h. */
+#ifndef _GNU_SOURCE
+#define _GNU_SOURCE
+#endif
 #include "groups/queues/remote_reply.h"
 
 #include "clients/progress.h"
