@@ -9,7 +9,9 @@
 #include "clients/progress.h"
 #include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/queues/lock_table.h"
 #include "groups/refusal.h"
+#include "groups/txn/participants.h"
 
 /* The nodes' messages to each other are brought there; returns how many. */
 static uint32_t carry(cluster *c)
@@ -650,6 +652,8 @@ static void a_command_waits_as_long_as_the_one_before_it_makes_progress(void)
     cluster_end(&c);
 }
 
+static uint32_t vshard_of(const char *key) { return nd_vshard_of_key(&(nd_arg){(const uint8_t *)key, strlen(key)}); }
+
 static void a_damaged_leader_leaves_the_reply_to_its_successor(const char *request, const char *reply)
 {
     cluster c;
@@ -657,7 +661,7 @@ static void a_damaged_leader_leaves_the_reply_to_its_successor(const char *reque
     cluster_start(&c);
     nd_clock_set(now_us += 1000000); /* the receipts are older than the request */
     lead(&c, 2);
-    nd_store_mark_damaged(c.nodes[1].engine->store, nd_slot_of((const uint8_t *)"n", 1) / 16);
+    nd_store_mark_damaged(c.nodes[1].engine->store, vshard_of("n"));
     client one = connect_to(&c.nodes[0]);
     say_raw(&one, request);
     go_on(&c, &one, 1);
@@ -669,8 +673,71 @@ static void a_damaged_leader_leaves_the_reply_to_its_successor(const char *reque
     nd_clock_set(0);
 }
 
+/* Node 1 leads group 1, and gets a lock on the key from node 2, which does not hear that it is held. Returns the client
+ * whose transaction that is. */
+static client lock_key_at_node_1(cluster *c, const char *key)
+{
+    char other[16], text[64];
+    name_in(2, other);
+    lead(c, 2);
+    lead_group(c, 1, 1);
+    client holder = connect_to(&c->nodes[1]);
+    c->cut[0][1] = true;
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", other, key);
+    say_raw(&holder, text);
+    while (!c->nodes[0].engine->locked_n)
+        go_on(c, &holder, 1);
+    c->cut[0][1] = false;
+    return holder;
+}
+
+/* Turns all nodes until one more request waits at this one. */
+static void go_on_until_queued(cluster *c, client *one, nd_engine *e)
+{
+    for (const uint64_t before = nd_engine_pending_count(e); nd_engine_pending_count(e) == before;)
+        go_on(c, one, UINT32_MAX);
+}
+
+/* New requests for the coordinator wait for the reply to a relayed one, which needs the lock of a former coordinator. */
+static void a_query_about_a_lock_passes_a_transaction_that_needs_the_lock(void)
+{
+    cluster c;
+    char a[16], b[16], d[16], text[64];
+    cluster_start(&c);
+    name_in(0, a);
+    name_in(1, b);
+    name_in(3, d);
+    client one = connect_to(&c.nodes[0]);
+    lead(&c, 3); /* the nodes share no log here, so node 3 needs a first epoch of its own */
+    snprintf(text, sizeof text, "MSET %s 1 %s 1\r\n", a, d);
+    say_raw(&one, text);
+    hears(&c, &one, "+OK\r\n");
+    ND_ASSERT(nd_engine_check_timeouts(c.nodes[2].engine, now_us += 100000) >= 0);
+    turn(&c.nodes[2], 0); /* it deletes the commit record */
+    client holder = lock_key_at_node_1(&c, b);
+    client_end(&holder);
+    connect_lanes(&c, 0, 2, false);
+    lead_group(&c, 0, 3);
+    snprintf(text, sizeof text, "MSET %s 3 %s 3\r\n", a, b);
+    say_raw(&one, text);
+    go_on_until_queued(&c, &one, c.nodes[0].engine);
+    connect_lanes(&c, 0, 2, true);
+    for (uint32_t ticks = 0; ticks < 20 && replies(&one) == 1; ticks++) {
+        now_us += 100000;
+        for (uint32_t i = 0; i < NODES; i++) {
+            ND_ASSERT(nd_engine_check_timeouts(c.nodes[i].engine, now_us) >= 0);
+            turn(&c.nodes[i], 0);
+        }
+        go_on(&c, &one, 2);
+    }
+    ND_ASSERT(one.in_len == 10 && memcmp(one.in, "+OK\r\n+OK\r\n", 10) == 0);
+    client_end(&one);
+    cluster_end(&c);
+}
+
 int main(void)
 {
+    a_query_about_a_lock_passes_a_transaction_that_needs_the_lock();
     a_damaged_leader_leaves_the_reply_to_its_successor("GET n\r\n", "$-1\r\n");
     a_damaged_leader_leaves_the_reply_to_its_successor("INCR n\r\n", ":1\r\n");
     a_command_waits_as_long_as_the_one_before_it_makes_progress();

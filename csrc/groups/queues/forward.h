@@ -16,8 +16,8 @@
  * Only the client's node sends a write to another leader, since no other knows whether the client still waits. So a
  * leader returns a write that needs the coordinator. Below ND_LEVEL_RETURNED_WRITES, it passes the write on.
  *
- * Steps never wait for other commands, whose replies may depend on them. They are questions, and the requests by which a
- * distributed transaction takes and releases its locks.
+ * Steps never wait for other commands, whose replies may depend on them. They are questions, and all requests that the
+ * release of a lock may depend on, such as a participant's query about a lock of a former coordinator.
  *
  * A worker whose connection to the leader is down asks another member to relay the commands. That member relays only
  * while it is connected to the leader itself, and returns the commands that it could not deliver.

@@ -72,5 +72,6 @@ bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, cons
 {
     if (row == e->optimistic_read_row)
         return args[4 + get32(args) + 4] & HOW_PASSES_LOCKS;
-    return row == e->lock_row || row == e->slice_row || row == e->pages_row || row == e->question_row;
+    return row == e->lock_row || row == e->slice_row || row == e->outcome_row || row == e->pages_row ||
+           row == e->export_row || row == e->stage_row || row == e->question_row;
 }
