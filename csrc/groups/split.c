@@ -35,8 +35,6 @@ int nd_engine_split_propose(nd_engine *e, uint32_t child, uint32_t first)
     group *g = vshard_group(e, first);
     if (g->splitting || g->halted || g->damaged || (g->shared && !holds_leader_lease(g)))
         return 0;
-    if (g->away.first && e->locked_n)
-        return 0; /* a split requeues commands that wait for locks, which would put them behind newer queued commands */
     uint8_t numbers[SPLIT_BYTES];
     put16(numbers, (uint16_t)child);
     put16(numbers + 2, (uint16_t)first);

@@ -735,9 +735,45 @@ static void a_query_about_a_lock_passes_a_transaction_that_needs_the_lock(void)
     cluster_end(&c);
 }
 
+/* A client's first command waits for a lock, and its second in the forwarding queue, as the leader lacks its lease. */
+static void a_command_that_waited_for_a_lock_keeps_its_place(bool loses_group)
+{
+    cluster c;
+    char key[16];
+    cluster_start(&c);
+    name_in(1, key);
+    worker *w = &c.nodes[0];
+    client holder = lock_key_at_node_1(&c, key), one = connect_to(w);
+    say(&one, "APPEND", key, "a", 1);
+    go_on_until_queued(&c, &one, w->engine);
+    if (!loses_group) { /* the lock's release is submitted, and not yet committed */
+        const nd_cmdrow *row = w->engine->slice_row;
+        const nd_tx tx = w->engine->locks->v[vshard_of(key)].tx;
+        const nd_arg argv[3] = {command_name_arg(row), {(const uint8_t *)&tx, ND_TX_BYTES}, text_arg("")};
+        coordinator_send_without_reply(w->engine, row, vshard_of(key), argv, 3);
+        w->stopped = true;
+    }
+    nd_engine_set_role(w->engine, 1, 1, 0, c.term, 1);
+    say(&one, "APPEND", key, "bb", 2);
+    go_on_until_queued(&c, &one, w->engine);
+    w->stopped = false;
+    commit(w);
+    if (loses_group)
+        lead_group(&c, 1, 3);
+    else
+        nd_engine_set_role(w->engine, 1, 1, UINT64_MAX, c.term, 1);
+    w->more = true;
+    hears(&c, &one, ":1\r\n:3\r\n");
+    client_end(&holder);
+    client_end(&one);
+    cluster_end(&c);
+}
+
 int main(void)
 {
     a_query_about_a_lock_passes_a_transaction_that_needs_the_lock();
+    a_command_that_waited_for_a_lock_keeps_its_place(true);
+    a_command_that_waited_for_a_lock_keeps_its_place(false);
     a_damaged_leader_leaves_the_reply_to_its_successor("GET n\r\n", "$-1\r\n");
     a_damaged_leader_leaves_the_reply_to_its_successor("INCR n\r\n", ":1\r\n");
     a_command_waits_as_long_as_the_one_before_it_makes_progress();

@@ -5,6 +5,7 @@
 
 #include "clients/conn.h"
 #include "engine/entry.h"
+#include "groups/queues/forward.h"
 #include "groups/queues/lock_table.h"
 #include "groups/rows/run.h"
 
@@ -135,6 +136,10 @@ void nd_engine_cold_resume(nd_engine *e, uint64_t number, const char *error)
         *end = k;
         end = &k->next;
     }
+    away *newer = malloc(e->groups_n * sizeof *newer);
+    ND_ASSERT(newer);
+    for (uint32_t i = 0; i < e->groups_n; i++)
+        newer[i] = forward_set_newer_aside(&e->groups[i]);
     for (k = ready; k && !e->fatal; k = next) {
         next = k->next;
         if (!*error) {
@@ -145,6 +150,9 @@ void nd_engine_cold_resume(nd_engine *e, uint64_t number, const char *error)
             deliver_error(e, &k->req.to, error);
         deferred_drop(e, k);
     }
+    for (uint32_t i = 0; i < e->groups_n; i++)
+        forward_restore_newer(&e->groups[i], &newer[i]);
+    free(newer);
 }
 
 /* ---- finding samples to move to object storage ---- */

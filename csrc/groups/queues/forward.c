@@ -452,6 +452,36 @@ void forward_restore_scripts(nd_engine *e, forward_cmd *first)
     forward_dispatch(e, e->groups);
 }
 
+away forward_set_newer_aside(group *g)
+{
+    away *a = &g->away;
+    forward_cmd *before = a->returned;
+    if (a->sent || a->steps_sent || a->doubts || a->txn_doubts)
+        for (forward_cmd *k = before ? before : a->first; k; k = k->next)
+            before = k->state == FORWARD_QUEUED ? before : k;
+    forward_cmd **link = before ? &before->next : &a->first;
+    away aside = *a;
+    aside.first = *link;
+    *link = a->cursor = NULL;
+    a->last = before;
+    a->unsent = a->unsent ? a->first : NULL;
+    return aside;
+}
+
+void forward_restore_newer(group *g, const away *aside)
+{
+    away *a = &g->away;
+    if (!aside->first)
+        return;
+    *(a->last ? &a->last->next : &a->first) = aside->first;
+    a->last = aside->last;
+    a->unsent = a->first;
+    a->reviewed = aside->reviewed;
+    a->guests |= aside->guests;
+    a->has_refused |= aside->has_refused;
+    a->has_no_steps &= aside->has_no_steps;
+}
+
 void forward_on_group_split(nd_engine *e, group *parent, group *child)
 {
     reject_forwarded(e, parent);

@@ -79,6 +79,10 @@ bool forward_has_script_of(const nd_engine *e, uint32_t client);
 /* Takes the unsent ones out of the queue, so that older requests can go before them. The second function appends them. */
 forward_cmd *forward_set_scripts_aside(nd_engine *e);
 void forward_restore_scripts(nd_engine *e, forward_cmd *first);
+/* Takes out the commands that have not left the queue yet. They are newer than those that have waited further on, as for
+ * a lock, so call it before those are submitted again. The second function appends them. */
+away forward_set_newer_aside(group *g);
+void forward_restore_newer(group *g, const away *aside);
 /* Requeues, for the next leader, the commands of a batch of writes that the Raft log refused during a leader change.
  * They keep their arrival order in the group's forwarding queue. Commands from other nodes go back to their senders,
  * and any that cannot be requeued get the error `text`. The caller must call forward_dispatch afterwards. */

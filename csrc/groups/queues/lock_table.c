@@ -3,6 +3,7 @@
 
 #include "base/clock.h"
 #include "clients/progress.h"
+#include "groups/queues/forward.h"
 
 void locks_init(nd_engine *e)
 {
@@ -262,6 +263,8 @@ void locks_resume_waiting(nd_engine *e)
     locks *k = e->locks;
     for (uint32_t i = 0; i < k->ended.n && !e->fatal; i++) { /* the list may grow during the loop */
         vshard_lock *v = &k->v[k->ended.v[i]];
+        group *g = vshard_group(e, k->ended.v[i]);
+        const away newer = forward_set_newer_aside(g);
         k->serves = true;
         v->moved_ms = progress_now_ms(e);
         while (v->first && v->state == STATE_UNLOCKED && !e->fatal)
@@ -270,19 +273,24 @@ void locks_resume_waiting(nd_engine *e)
         v->clients = (key_filter){0};
         for (const deferred_cmd *left = v->first; left; left = left->next)
             record_waiting_client(e, v, left);
+        forward_restore_newer(g, &newer);
     }
     k->ended.n = 0;
 }
 
 /* ---- leader changes ---- */
 
-void locks_forward_waiting(nd_engine *e, const group *g)
+void locks_forward_waiting(nd_engine *e, group *g)
 {
+    if (!e->locked_n)
+        return;
+    const away newer = forward_set_newer_aside(g);
     for (uint32_t v = g->first; v <= g->last && e->locked_n && !e->fatal; v++)
         while (e->locks->v[v].first && !e->fatal) {
             e->went_on = true;
             resume_waiting_commands(e, dequeue_first(e, &e->locks->v[v]));
         }
+    forward_restore_newer(g, &newer);
 }
 
 /* Clears the group's in-memory locks, which date from an earlier Raft term. */
@@ -296,7 +304,7 @@ static void clear_group_locks(nd_engine *e, uint32_t number)
 
 void locks_on_leader_change(nd_engine *e, uint32_t number)
 {
-    const group *g = &e->groups[number];
+    group *g = &e->groups[number];
     uint64_t *term = &e->locks->terms[number];
     if (!g->shared)
         return;

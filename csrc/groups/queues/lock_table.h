@@ -75,7 +75,7 @@ void locks_on_leader_change(nd_engine *e, uint32_t group);
 void locks_on_replication_change(nd_engine *e, uint32_t group);
 /* Moves the commands that wait for the group's transaction locks to the queue of commands that wait for its leader.
  * Call only while the group cannot run commands: they are resubmitted, and must end up in that queue. */
-void locks_forward_waiting(nd_engine *e, const group *g);
+void locks_forward_waiting(nd_engine *e, group *g);
 /* Call after a split has moved vShards, with their locks, from the parent group to the child. */
 void locks_on_group_split(nd_engine *e, uint32_t parent, uint32_t child);
 /* Returns the vShard whose lock the command must wait for, or ND_VSHARD_NONE. Call only while e->locked_n is not 0. */
