@@ -17,6 +17,7 @@ typedef struct dest {
     uint8_t resp;
     bool tls;     /* the client's connection speaks TLS */
     bool patient; /* the client cannot follow MOVED, so its commands are forwarded to the leader */
+    bool is_read; /* another node has forwarded it, and may send it again even if it has run */
     union {
         uint16_t stale; /* allowed staleness of reads, in STALE_UNIT_MS; 0 = none */
         uint16_t end;   /* for a command on a whole group: the group's end as the sender knows it; 0 = any */

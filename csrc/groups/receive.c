@@ -98,6 +98,7 @@ static bool handle_command(nd_engine *e, uint32_t number, const uint8_t *p, size
                .seq = vshard,
                .src = (uint16_t)(SRC_REMOTE | number),
                .resp = q[18],
+               .is_read = !(row->flags & ND_CMD_WRITE),
                .term = get32(q + 8),
                .tag = tag_bytes ? get64(q + FORWARD_PREFIX_BYTES) : 0};
     /* This worker does not own the vShard: the sender has not yet learned that this node's worker count changed. */

@@ -769,11 +769,37 @@ static void a_command_that_waited_for_a_lock_keeps_its_place(bool loses_group)
     cluster_end(&c);
 }
 
+/* Node 2 coordinates, and also leads a participant whose disk is damaged. */
+static void a_transaction_waits_for_a_damaged_participants_successor(void)
+{
+    cluster c;
+    char a[16], b[16], text[64];
+    cluster_start(&c);
+    name_in(0, a);
+    name_in(1, b);
+    lead(&c, 2);
+    nd_store_mark_damaged(c.nodes[1].engine->store, vshard_of(b));
+    nd_engine_set_error_text(c.nodes[1].engine, ND_TEXT_DEPOSED, "TRYAGAIN deposed");
+    client one = connect_to(&c.nodes[0]);
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
+    say_raw(&one, text);
+    while (!nd_engine_pending_count(c.nodes[1].engine) && !replies(&one))
+        go_on(&c, &one, 1);
+    ND_ASSERT(!replies(&one));
+    lead_group(&c, 1, 3);
+    ND_ASSERT(nd_engine_check_timeouts(c.nodes[1].engine, now_us += 100000) >= 0);
+    c.nodes[1].more = true;
+    hears(&c, &one, "+OK\r\n");
+    client_end(&one);
+    cluster_end(&c);
+}
+
 int main(void)
 {
     a_query_about_a_lock_passes_a_transaction_that_needs_the_lock();
     a_command_that_waited_for_a_lock_keeps_its_place(true);
     a_command_that_waited_for_a_lock_keeps_its_place(false);
+    a_transaction_waits_for_a_damaged_participants_successor();
     a_damaged_leader_leaves_the_reply_to_its_successor("GET n\r\n", "$-1\r\n");
     a_damaged_leader_leaves_the_reply_to_its_successor("INCR n\r\n", ":1\r\n");
     a_command_waits_as_long_as_the_one_before_it_makes_progress();

@@ -1,7 +1,4 @@
 /* remote_reply.c: see remote_reply.h. */
-#ifndef _GNU_SOURCE
-#define _GNU_SOURCE
-#endif
 #include "groups/queues/remote_reply.h"
 
 #include "clients/progress.h"
@@ -24,23 +21,12 @@ static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t
     memcpy(q + REPLY_PREFIX, p, n);
 }
 
-/* A replica with a damaged disk is about to lose its group, and an intact one can give the true reply. So the sender
- * gets no error about this disk: it asks for a write's receipt, and sends anything else again. */
-static bool leaves_reply_to_successor(nd_engine *e, remote *r, const dest *to, const uint8_t *p, size_t n)
+/* Has the sender ask the next leader: for a write's receipt, or for a read's result. */
+static void leave_reply_to_successor(const nd_engine *e, remote *r, const dest *to)
 {
-    static const char damaged[] = "is damaged on this node's disk", refused[] = "-CLUSTERDOWN ";
-    if (e->level < ND_LEVEL_RECEIPTS || !disk_damage_in_group(e, vshard_group(e, to->seq)) ||
-        !memmem(p, n, damaged, sizeof damaged - 1))
-        return false;
     char unknown[ND_CMD_ERROR_BYTES];
     snprintf(unknown, sizeof unknown, "-%s\r\n", e->texts[ND_TEXT_UNKNOWN]);
-    if (to->tag)
-        put_reply(r, to, ANSWERED, (const uint8_t *)unknown, strlen(unknown));
-    else if (!memcmp(p, refused, sizeof refused - 1))
-        put_reply(r, to, NOT_LEADER, p, 0);
-    else
-        return false;
-    return true;
+    put_reply(r, to, to->tag ? ANSWERED : NOT_LEADER, (const uint8_t *)unknown, to->tag ? strlen(unknown) : 0);
 }
 
 void forward_reply_with_outcome(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
@@ -50,8 +36,11 @@ void forward_reply_with_outcome(nd_engine *e, const dest *to, uint32_t outcome, 
     remote *r = &e->remotes[to->src & ~SRC_REMOTE];
     if (!r->up || r->origin.gen != to->gen)
         return; /* the connection broke, so the sender has already failed or retried the command */
-    if (outcome == ANSWERED && disk_has_damage(e) && leaves_reply_to_successor(e, r, to, p, n))
+    if (disk_damage_needs_successor(e, to->seq) && outcome == ANSWERED && (to->tag || to->is_read) &&
+        !is_progress_notice(p, n)) {
+        leave_reply_to_successor(e, r, to);
         return;
+    }
     for (; n > WHOLE_BYTES_MAX && e->level >= ND_LEVEL_REPLY_PARTS; p += PART_BYTES, n -= PART_BYTES)
         put_reply(r, to, TO_BE_CONTINUED, p, PART_BYTES);
     if (n > WHOLE_BYTES_MAX)

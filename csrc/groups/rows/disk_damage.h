@@ -14,6 +14,20 @@ static inline bool disk_damage_in_group(const nd_engine *e, const group *g)
     return nd_store_next_damaged(e->store, g->first) < g->rows_end;
 }
 
+/* Whether the vShard's group is damaged here, and has other replicas. An intact one is about to take it over and can give
+ * the true replies, so other nodes and the coordinator get none from this one. */
+static inline bool disk_damage_needs_successor(const nd_engine *e, uint32_t vshard)
+{
+    return __builtin_expect(disk_has_damage(e), 0) && e->level >= ND_LEVEL_RECEIPTS &&
+           vshard_group(e, vshard)->shared && disk_damage_in_group(e, vshard_group(e, vshard));
+}
+
+/* As halted_vshard_error, for a request of the coordinator, which repeats it after a temporary error. */
+static inline const char *halted_participant_error(const nd_engine *e, uint32_t vshard)
+{
+    return disk_damage_needs_successor(e, vshard) ? e->texts[ND_TEXT_DEPOSED] : halted_vshard_error(e, vshard);
+}
+
 /* Returns the error for a command that no leader of the group has accepted in time. */
 const char *group_down_text(const nd_engine *e, const group *g);
 /* Returns the error for this command, or NULL if damage does not concern it. */

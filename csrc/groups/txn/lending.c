@@ -7,6 +7,7 @@
 #include "engine/entry.h"
 #include "engine/store_failure.h"
 #include "groups/requests/encoding.h"
+#include "groups/rows/disk_damage.h"
 #include "groups/rows/run.h"
 #include "groups/txn/locks.h"
 #include "store/sparse.h"
@@ -180,14 +181,14 @@ static bool holds_lock(nd_engine *e, uint32_t vshard, const nd_tx *tx)
 
 static void refuse_as_damaged(nd_engine *e, uint32_t vshard, const dest *to)
 {
-    const char *halted = halted_vshard_error(e, vshard);
+    const char *halted = halted_participant_error(e, vshard);
     deliver_error(e, to, halted ? halted : KEY_DAMAGED);
 }
 
 void lending_serve_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, const dest *to)
 {
     const nd_arg key = argv[2], calls = argv[3], wanted = argv[4]; /* copied, because argv may be e->argv */
-    const char *halted = halted_vshard_error(e, vshard);
+    const char *halted = halted_participant_error(e, vshard);
     pages_head head;
     memcpy(&head, argv[1].ptr, sizeof head);
     if (halted || !holds_lock(e, vshard, &head.tx)) {

@@ -27,6 +27,7 @@
 #include "groups/queues/deferred.h"
 #include "groups/queues/forward.h"
 #include "groups/rows/access_history.h"
+#include "groups/rows/disk_damage.h"
 #include "groups/rows/run.h"
 #include "groups/txn/commit_receipts.h"
 #include "groups/txn/execute.h"
@@ -100,7 +101,7 @@ static void handle_lock_request(nd_engine *e, const vshard_request *req)
 {
     vshard_lock *v = &e->locks->v[req->vshard];
     prefetch_lock_state(v);
-    const char *halted = halted_vshard_error(e, req->vshard);
+    const char *halted = halted_participant_error(e, req->vshard);
     nd_tx tx;
     if (!nd_tx_decode(&req->argv[1], &tx))
         return;
@@ -605,6 +606,10 @@ void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t v
     } else {
         run(e, row, vshard, argv, argc, when, reply);
         commit_receipts_apply(e, row, argv, argc);
+    }
+    if (disk_damage_needs_successor(e, vshard)) {
+        reply->len = 0;
+        nd_reply_error(reply, e->texts[ND_TEXT_DEPOSED]);
     }
 }
 
