@@ -62,7 +62,7 @@ class Bystanders(ClientThreads):
         self._faults.append(fault)
         for _ in range(len(self._failures)):
             one = self._failures.pop(0)
-            if one.error == WRONG_REPLY or not any(known.excuses(one) for known in self._faults):
+            if one.error.startswith(WRONG_REPLY) or not any(known.excuses(one) for known in self._faults):
                 when = f"{one.ended_s - fault.began_s:.1f} s into the fault, after {one.ended_s - one.began_s:.1f} s"
                 self.strange.append(f"{one.kind} at node {one.node} got {one.error}, {when}: {description}")
 

@@ -90,7 +90,7 @@ class NodeClient(Client):
         replies = self._link.pipeline(commands[:split])
         if not _find_error(replies):
             replies += self._link.pipeline(commands[split:])
-        error = _find_error(replies) or ("" if replies[-1] == expected else WRONG_REPLY)
+        error = _find_error(replies) or _compare(replies[-1], expected)
         if error:
             self._take_new_keys()  # the values of the present ones are uncertain
         return error
@@ -136,12 +136,16 @@ class EngineClient(Client):
         self._sent += 1
         reply = self._link.call(*self._counter.increment(self._number))
         if not isinstance(reply, ErrorReply):
-            return "" if self._counter.value_in(reply) == self._sent else WRONG_REPLY
+            return _compare(self._counter.value_in(reply), self._sent)
         self._number, self._sent = next(self._numbers), 0
         return str(reply)
 
     def close(self) -> None:
         self._link.close()
+
+
+def _compare(reply: Reply, expected: Reply) -> str:
+    return "" if reply == expected else f"{WRONG_REPLY} ({reply!r} for {expected!r})"
 
 
 def _find_error(reply: Reply) -> str:
