@@ -698,6 +698,47 @@ static void go_on_until_queued(cluster *c, client *one, nd_engine *e)
         go_on(c, one, UINT32_MAX);
 }
 
+/* Lets so much time pass at all nodes, or less if the client gets one more reply. */
+static void pass_time(cluster *c, client *one, uint32_t ms)
+{
+    const uint32_t before = replies(one);
+    for (uint32_t passed_ms = 0; passed_ms < ms && replies(one) == before; passed_ms += 100) {
+        now_us += 100000;
+        for (uint32_t i = 0; i < NODES; i++) {
+            ND_ASSERT(nd_engine_check_timeouts(c->nodes[i].engine, now_us) >= 0);
+            turn(&c->nodes[i], 0);
+        }
+        go_on(c, one, before + 1);
+    }
+}
+
+/* A participant's leader hears nothing, but is still heard. So its lanes break late, and the election follows that. */
+static void a_broken_lane_renews_a_transactions_deadline(void)
+{
+    cluster c;
+    char a[16], b[16], text[64];
+    cluster_start(&c);
+    name_in(0, a);
+    name_in(1, b);
+    lead(&c, 1);
+    lead_group(&c, 1, 2);
+    nd_engine_set_error_text(c.nodes[0].engine, ND_TEXT_UNKNOWN, "UNKNOWN outcome");
+    c.cut[0][1] = c.cut[2][1] = true;
+    client one = connect_to(&c.nodes[0]);
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
+    say_raw(&one, text);
+    go_on_until_queued(&c, &one, c.nodes[0].engine);
+    pass_time(&c, &one, 2500);
+    nd_engine_set_remote_connected(c.nodes[0].engine, 2, 0);
+    pass_time(&c, &one, 1000);
+    ND_ASSERT(!replies(&one));
+    lead_group(&c, 1, 3);
+    pass_time(&c, &one, 1000);
+    ND_ASSERT(one.in_len == 5 && memcmp(one.in, "+OK\r\n", 5) == 0);
+    client_end(&one);
+    cluster_end(&c);
+}
+
 /* New requests for the coordinator wait for the reply to a relayed one, which needs the lock of a former coordinator. */
 static void a_query_about_a_lock_passes_a_transaction_that_needs_the_lock(void)
 {
@@ -722,14 +763,7 @@ static void a_query_about_a_lock_passes_a_transaction_that_needs_the_lock(void)
     say_raw(&one, text);
     go_on_until_queued(&c, &one, c.nodes[0].engine);
     connect_lanes(&c, 0, 2, true);
-    for (uint32_t ticks = 0; ticks < 20 && replies(&one) == 1; ticks++) {
-        now_us += 100000;
-        for (uint32_t i = 0; i < NODES; i++) {
-            ND_ASSERT(nd_engine_check_timeouts(c.nodes[i].engine, now_us) >= 0);
-            turn(&c.nodes[i], 0);
-        }
-        go_on(&c, &one, 2);
-    }
+    pass_time(&c, &one, 2000);
     ND_ASSERT(one.in_len == 10 && memcmp(one.in, "+OK\r\n+OK\r\n", 10) == 0);
     client_end(&one);
     cluster_end(&c);
@@ -796,6 +830,7 @@ static void a_transaction_waits_for_a_damaged_participants_successor(void)
 
 int main(void)
 {
+    a_broken_lane_renews_a_transactions_deadline();
     a_query_about_a_lock_passes_a_transaction_that_needs_the_lock();
     a_command_that_waited_for_a_lock_keeps_its_place(true);
     a_command_that_waited_for_a_lock_keeps_its_place(false);

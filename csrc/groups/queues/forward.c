@@ -280,14 +280,14 @@ static void abandon_commands(nd_engine *e, group *g, uint32_t member)
     for (forward_cmd *k = g->away.first, *before = NULL, *next; k; k = next) {
         next = k->next;
         const bool is_lost = is_abandoned(g, k, member);
+        if (is_lost) /* the failover gets a whole deadline, even if the old leader was slow before it failed */
+            progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
         if (is_lost && (is_guest(k) || (is_write(k) && !k->tag))) {
             forward_queue_append(&lost, forward_queue_remove_as_run(e, g, before, k));
             continue;
         }
-        if (is_lost) { /* the failover gets a whole deadline, even if the old leader was slow before it failed */
-            progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
+        if (is_lost)
             (k->tag ? forward_queue_begin_doubt : forward_queue_return)(e, &g->away, k);
-        }
         before = k;
     }
     for (forward_cmd *k = lost.first, *next; k; k = next) {
