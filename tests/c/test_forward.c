@@ -803,6 +803,53 @@ static void a_command_that_waited_for_a_lock_keeps_its_place(bool loses_group)
     cluster_end(&c);
 }
 
+/* Turns node 2 until it has a message for node 1, which takes it and logs nothing. */
+static void send_without_logging(cluster *c, client *one)
+{
+    nd_remote_out out;
+    for (uint32_t turns = 0; !nd_engine_next_outgoing_message(c->nodes[1].engine, &out); turns++) {
+        ND_ASSERT(turns < TURNS_MAX);
+        client_io(one);
+        turn(&c->nodes[1], 0);
+    }
+    ND_ASSERT(out.member == 1);
+    ND_ASSERT(nd_engine_remote_receive(c->nodes[0].engine, 2, out.kind, out.p, out.n, now_us, now_us / 1000 << 16) >=
+              0);
+}
+
+/* The coordinator's node sends a lock request, and then a client's write. The read comes between their commits. */
+static void a_read_follows_its_write_beside_a_lock_request(void)
+{
+    cluster c;
+    char a[16], b[16], key[16], text[64];
+    cluster_start(&c);
+    name_in(0, a);
+    name_in(1, b);
+    snprintf(key, sizeof key, "{%.8s}2", b);
+    lead(&c, 2);
+    lead_group(&c, 1, 1);
+    nd_engine *e = c.nodes[0].engine;
+    client holder = connect_to(&c.nodes[1]), one = connect_to(&c.nodes[1]);
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
+    say_raw(&holder, text);
+    send_without_logging(&c, &holder);
+    nd_wal_rec *record = nd_engine_sealed_records(e);
+    ND_ASSERT(nd_engine_seal_batches(e, now_us / 1000 << 16, 0, now_us, 0) == 1);
+    record->term = 1;
+    record->index = ++c.nodes[0].index[1];
+    nd_engine_on_batches_proposed(e, 1);
+    say(&one, "INCR", key, NULL, 0);
+    send_without_logging(&c, &one);
+    ND_ASSERT(nd_engine_commit(e, &(nd_commit){1, 1, 1}, 1, now_us) >= 0);
+    say(&one, "GET", key, NULL, 0);
+    send_without_logging(&c, &one);
+    c.nodes[0].more = true;
+    hears(&c, &one, ":1\r\n$1\r\n1\r\n");
+    client_end(&holder);
+    client_end(&one);
+    cluster_end(&c);
+}
+
 /* Node 2 coordinates, and also leads a participant whose disk is damaged. */
 static void a_transaction_waits_for_a_damaged_participants_successor(void)
 {
@@ -830,6 +877,7 @@ static void a_transaction_waits_for_a_damaged_participants_successor(void)
 
 int main(void)
 {
+    a_read_follows_its_write_beside_a_lock_request();
     a_broken_lane_renews_a_transactions_deadline();
     a_query_about_a_lock_passes_a_transaction_that_needs_the_lock();
     a_command_that_waited_for_a_lock_keeps_its_place(true);

@@ -233,7 +233,7 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
     size_t size = logged_command_size(req->argv, req->argc);
     batch *b = open_batch(e, g, number, size);
     op *o = batch_add_op(b);
-    *o = (op){.to = *req->to, .read = false, .vshard = (uint16_t)req->vshard, .row = req->row};
+    *o = (op){.to = *req->to, .is_counted = from != NULL, .vshard = (uint16_t)req->vshard, .row = req->row};
     o->offset = log_append_command(&b->entry, req->row->id, vshard_for_log_entry(req->row, req->vshard), req->argv,
                                    req->argc, size);
     const uint64_t tag = receipt_tag_of(e, g, req);
@@ -262,7 +262,7 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
 void release_pending_op(nd_engine *e, const op *o)
 {
     e->pending--;
-    if (o->read)
+    if (!o->is_counted)
         return;
     origin *from = find_client_origin(e, &o->to);
     if (from && from->pending && --from->pending == 0) {

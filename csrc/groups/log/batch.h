@@ -17,6 +17,7 @@ typedef struct op {
     /* Set for a read that arrived before the writes that it waits for were proposed. Their commit proves that this
      * replica was still the leader, so the read needs no leader lease. */
     bool early;
+    bool is_counted; /* a write that counts in its origin's `pending`, as the steps of a transaction do not */
     uint16_t vshard;
     uint32_t offset;
     const nd_cmdrow *row;
