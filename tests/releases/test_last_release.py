@@ -36,6 +36,7 @@ RELEASE, RELEASE_LEVEL = "2c3fd92c", 12
 WAIT_S = 120
 AGED_KEYS, AGING_CHECKPOINTS = 10_000, 20
 MOVE = "redis.call('DECRBY', KEYS[1], 3) return redis.call('INCRBY', KEYS[2], 3)"
+LATEST_ORDERS = "SELECT id FROM orders WHERE customer = 2 ORDER BY total DESC LIMIT 2"
 
 
 @pytest.fixture(scope="module")
@@ -88,11 +89,38 @@ def check_aged_keys(cluster, node, values):
 def convert_to_large_pages(cluster, node):
     cluster.signal(node, signal.SIGTERM)
     stopped = cluster.node(node)
-    stopped.settings["store.page_bytes"] = "32KiB"
+    stopped.extra_env["NODEDB_STORE_PAGE_BYTES"] = "32KiB"
     stopped.verb("compact")
     assert {read_page_bytes(str(store)) for store in store_directories(stopped.data_dir)} == {32768}
     cluster.spawn(node)
     wait_for(lambda: not cluster.missing() and cluster.leaders_are_balanced(), f"node {node} to lead again", WAIT_S)
+
+
+class Orders:
+    """An SQL table with indexes, which the release creates and all versions write."""
+
+    def __init__(self, cluster):
+        self.cluster, self.rows = cluster, 0
+        self.sql(1, "CREATE TABLE orders (id int PRIMARY KEY, code text UNIQUE, customer int, total int)")
+        self.sql(1, "CREATE INDEX by_customer ON orders (customer, total)")
+
+    def sql(self, node, statement):
+        return user_of(self.cluster, node).ask("SQL", statement)
+
+    def read(self, node, statement):
+        return trial.until(lambda: self.sql(node, statement))[1:]
+
+    def write_and_check(self):
+        """Each node adds a row, and moves the one before it to another customer."""
+        for node in self.cluster.numbers:
+            n = self.rows = self.rows + 1
+            insert = f"INSERT INTO orders VALUES ({n}, 'c{n}', 1, {n}) ON CONFLICT (id) DO NOTHING"
+            for statement in (insert, f"UPDATE orders SET customer = 2 WHERE code = 'c{n - 1}'"):
+                trial.until(lambda node=node, statement=statement: [self.sql(node, statement)])
+        for node in self.cluster.numbers:
+            assert self.read(node, f"SELECT id FROM orders WHERE customer = 1 AND total = {n}") == [[n]]
+            assert self.read(node, LATEST_ORDERS) == [[n - 1], [n - 2]]
+            assert self.read(node, "CHECK TABLE orders") == []
 
 
 def check_every_node(cluster, recorder, done):
@@ -143,15 +171,22 @@ def test_a_cluster_is_upgraded_under_load(release, tmp_path):
         assert cluster.document(1).level == RELEASE_LEVEL
         aged = age_stores(cluster)
         trial.write_with_every_engine(user_of(cluster, 1))
+        orders = Orders(cluster)
+        orders.write_and_check()
         with recording(ports) as recorder, transfers(ports) as done, competing(ports, cluster.document(1).groups):
             for node, program in ((1, ROOT), (2, ROOT), (2, release), (2, ROOT), (3, ROOT)):
                 cluster.restart(node, program)
                 check_every_node(cluster, recorder, done)
                 trial.read_with_every_engine(user_of(cluster, node))
+                orders.write_and_check()
             wait_for(lambda: "every node is upgraded" in run_verb("node", "list", *first), "all to report", WAIT_S)
             run_verb("upgrade", "finish", *first)
             wait_for(lambda: cluster.document(3).level == levels.OWN, "the new level to spread", WAIT_S)
             check_every_node(cluster, recorder, done)
+            orders.write_and_check()
+            orders.sql(2, "REINDEX TABLE orders")
+            orders.write_and_check()
+            assert "Index Scan" in str(orders.read(3, f"EXPLAIN {LATEST_ORDERS}"))
         if supports_large_pages():
             convert_to_large_pages(cluster, 2)
         check_aged_keys(cluster, 2, aged)
