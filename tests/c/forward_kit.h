@@ -1,0 +1,56 @@
+/* forward_kit.h: carries forwarded commands between the nodes of cluster_kit.h, each of which commits at once. */
+#ifndef ND_TESTS_FORWARD_KIT_H
+#define ND_TESTS_FORWARD_KIT_H
+#include "cluster_kit.h"
+
+/* The nodes' messages to each other are brought there; returns how many. */
+static inline uint32_t carry(cluster *c)
+{
+    uint32_t carried = 0;
+    nd_remote_out out;
+    for (uint32_t i = 0; i < NODES; i++)
+        for (; nd_engine_next_outgoing_message(c->nodes[i].engine, &out); carried++) {
+            worker *to = &c->nodes[out.member - 1];
+            ND_ASSERT(out.n <= ND_ENTRY_BYTES_MAX + (1 << 20));
+            if (c->cut[i][out.member - 1])
+                continue;
+            ND_ASSERT(
+                nd_engine_remote_receive(to->engine, i + 1, out.kind, out.p, out.n, now_us, now_us / 1000 << 16) >= 0);
+            commit(to);
+            flush(to);
+        }
+    return carried;
+}
+
+/* Until the client has so many replies, or nothing happens any more. */
+static inline void go_on(cluster *c, client *one, uint32_t wanted)
+{
+    uint32_t idle = 0;
+    while (replies(one) < wanted && idle < 3) {
+        uint32_t moved = (uint32_t)client_io(one) + carry(c);
+        for (uint32_t i = 0; i < NODES; i++) {
+            if (nd_engine_forwarding_resumed(c->nodes[i].engine))
+                c->nodes[i].more = true;
+            moved += (uint32_t)turn_if_called(&c->nodes[i], 5);
+        }
+        idle = moved ? 0 : idle + 1;
+    }
+}
+
+static inline void hears(cluster *c, client *one, const char *text)
+{
+    uint32_t wanted = 0;
+    for (const char *p = text; *p; p++)
+        wanted += *p == '\n';
+    one->in_len = 0;
+    go_on(c, one, wanted);
+    if (one->in_len != strlen(text) || memcmp(one->in, text, one->in_len) != 0)
+        fprintf(stderr, "wanted: %s\nheard: %.*s\n", text, (int)one->in_len, one->in);
+    ND_ASSERT(one->in_len == strlen(text) && memcmp(one->in, text, one->in_len) == 0);
+}
+
+static inline uint32_t vshard_of(const char *key)
+{
+    return nd_vshard_of_key(&(nd_arg){(const uint8_t *)key, strlen(key)});
+}
+#endif
