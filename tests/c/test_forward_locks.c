@@ -102,6 +102,34 @@ static void a_query_about_a_lock_passes_a_transaction_that_needs_the_lock(void)
     cluster_end(&c);
 }
 
+/* Node 2 relays for the coordinator. Its own new commands wait for the reply to one that needs the lock. */
+static void a_relay_passes_on_the_release_of_a_lock_that_it_waits_for(void)
+{
+    cluster c;
+    char a[16], b[16], text[64];
+    cluster_start(&c);
+    name_in(0, a);
+    name_in(1, b);
+    lead(&c, 1);
+    lead_group(&c, 1, 3);
+    connect_lanes(&c, 0, 2, false);
+    client holder = connect_to(&c.nodes[0]), one = connect_to(&c.nodes[1]);
+    c.cut[2][1] = true; /* the coordinator does not hear that the lock is held */
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
+    say_raw(&holder, text);
+    while (!c.nodes[2].engine->locked_n)
+        go_on(&c, &holder, 1);
+    c.cut[2][1] = false;
+    say(&one, "GET", b, NULL, 0);
+    go_on_until_queued(&c, &one, c.nodes[2].engine);
+    lead_group(&c, 1, 3);
+    pass_time(&c, &holder, 2000);
+    ND_ASSERT(holder.in_len == 5 && memcmp(holder.in, "+OK\r\n", 5) == 0);
+    client_end(&holder);
+    client_end(&one);
+    cluster_end(&c);
+}
+
 /* A client's first command waits for a lock, and its second in the forwarding queue, as the leader lacks its lease. */
 static void a_command_that_waited_for_a_lock_keeps_its_place(bool loses_group)
 {
@@ -230,6 +258,7 @@ static void who_asked_about_a_lock_finds_the_next_leader(void)
 
 int main(void)
 {
+    a_relay_passes_on_the_release_of_a_lock_that_it_waits_for();
     a_read_follows_its_write_beside_a_lock_request();
     a_broken_lane_renews_a_transactions_deadline();
     a_query_about_a_lock_passes_a_transaction_that_needs_the_lock();

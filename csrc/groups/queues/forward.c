@@ -544,21 +544,20 @@ void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *t
 /* ---- the receiving worker: the leader or a relay ---- */
 
 /* Relays a command to the leader, which the sender cannot reach. Returns false if this worker cannot reach the leader
- * either, or if the command could overtake others in this worker's forwarding queue. */
+ * either, or if it is no step and could overtake others in this worker's forwarding queue. */
 static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const vshard_request *req)
 {
     away *a = &g->away;
     remote *leader = g->leader ? remote_find_or_add(e, g->leader) : NULL;
-    const bool is_question = req->row == e->question_row;
-    const bool waits = !is_question && (a->unsent || (a->sent && (a->term != g->term || a->member != g->leader)));
-    if (!takes_commands(leader) || leader == from || waits)
+    const bool waits = a->unsent || (a->sent && (a->term != g->term || a->member != g->leader));
+    if (!takes_commands(leader) || leader == from || (waits && !is_step(e, req)))
         return false;
     forward_cmd *k = forward_queue_copy(e, req);
     if (!k)
         return true;
     forward_queue_append(a, k);
     a->guests = true;
-    if (!is_question) {
+    if (!k->is_step) {
         a->term = g->term;
         a->leader = a->member = g->leader;
     }

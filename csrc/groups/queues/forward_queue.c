@@ -88,9 +88,7 @@ forward_cmd *forward_queue_copy(nd_engine *e, const vshard_request *req)
     if (k) {
         k->start_ms = (uint32_t)progress_now_ms(e);
         k->script_client = script_client_of(e, req);
-        /* A client's optimistic read is a transaction's request too, but relies on its place behind its writes. */
-        k->is_step =
-            is_transaction_step(e, req->row, req->to) && locks_request_needs_no_order(e, req->row, k->req.args);
+        k->is_step = is_step(e, req);
     }
     return k;
 }

@@ -6,6 +6,11 @@
 /* Whether the command came from another node. */
 static inline bool is_guest(const forward_cmd *k) { return (k->req.to.src & SRC_REMOTE) != 0; }
 static inline bool is_write(const forward_cmd *k) { return (k->req.row->flags & ND_CMD_WRITE) != 0; }
+/* A client's optimistic read is a transaction's request too, but relies on its place behind its writes. */
+static inline bool is_step(const nd_engine *e, const vshard_request *req)
+{
+    return is_transaction_step(e, req->row, req->to) && locks_request_needs_no_order(e, req->row, req->argv);
+}
 
 /* Returns the count of the queue's commands that are in the same state, or NULL if there is none. */
 uint32_t *forward_queue_counter(const nd_engine *e, away *a, const forward_cmd *k);

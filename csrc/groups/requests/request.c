@@ -68,10 +68,10 @@ bool result_is_retryable(const uint8_t *p, size_t n)
     return false;
 }
 
-bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const uint8_t *args)
+bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv)
 {
     if (row == e->optimistic_read_row)
-        return args[4 + get32(args) + 4] & HOW_PASSES_LOCKS;
+        return argv[1].ptr[0] & HOW_PASSES_LOCKS;
     return row == e->lock_row || row == e->slice_row || row == e->outcome_row || row == e->pages_row ||
            row == e->export_row || row == e->stage_row || row == e->question_row;
 }

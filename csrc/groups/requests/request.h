@@ -64,9 +64,8 @@ enum {
     ASK_RECEIPT /* its attempt is the vShard, and its replies go to forward_take_answer */
 };
 
-/* Whether the request, with its encoded arguments, takes or releases a lock, asks for its release, works for its holder,
- * or asks for a receipt. */
-bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const uint8_t *args);
+/* Whether the request takes or releases a lock, asks for its release, works for its holder, or asks for a receipt. */
+bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv);
 
 /* Whether the request is a step of a transaction that is under way. Such a step frees the write backlog, so it never
  * waits for room there. */
