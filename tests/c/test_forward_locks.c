@@ -130,6 +130,34 @@ static void a_relay_passes_on_the_release_of_a_lock_that_it_waits_for(void)
     cluster_end(&c);
 }
 
+/* Python's calls and this worker's requests to the coordinator are numbered independently. */
+static void a_call_with_a_scripts_number_is_not_of_its_pipeline(void)
+{
+    cluster c;
+    char a[16], b[16], text[128];
+    cluster_start(&c);
+    name_in(0, a);
+    name_in(1, b);
+    lead(&c, 2);
+    lead_group(&c, 1, 3);
+    c.cut[1][2] = true; /* the script waits for its lock */
+    nd_engine *e = c.nodes[0].engine;
+    client one = connect_to(&c.nodes[0]);
+    snprintf(text, sizeof text, "EVAL \"redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])\" 2 %s %s\r\n",
+             a, b);
+    say_raw(&one, text);
+    go_on_until_queued(&c, &one, c.nodes[1].engine);
+    const uint32_t token = e->groups[0].away.first->req.to.conn & ~CONN_CALL;
+    ND_ASSERT(nd_engine_call(e, token, 0, 0, (nd_arg[]){text_arg("get"), text_arg("{460}")}, 2, 2, now_us) >= 0);
+    go_on(&c, &one, 1);
+    c.cut[1][2] = false;
+    lead(&c, 3);
+    pass_time(&c, &one, 2000);
+    ND_ASSERT(one.in_len == 4 && memcmp(one.in, ":1\r\n", 4) == 0);
+    client_end(&one);
+    cluster_end(&c);
+}
+
 /* A client's first command waits for a lock, and its second in the forwarding queue, as the leader lacks its lease. */
 static void a_command_that_waited_for_a_lock_keeps_its_place(bool loses_group)
 {
@@ -258,6 +286,7 @@ static void who_asked_about_a_lock_finds_the_next_leader(void)
 
 int main(void)
 {
+    a_call_with_a_scripts_number_is_not_of_its_pipeline();
     a_relay_passes_on_the_release_of_a_lock_that_it_waits_for();
     a_read_follows_its_write_beside_a_lock_request();
     a_broken_lane_renews_a_transactions_deadline();

@@ -107,11 +107,12 @@ forward_cmd *forward_queue_find_sent(away *a, uint32_t id)
     }
 }
 
+/* Each internal call is a client of its own. Its number is unique only among calls of one kind. */
 static bool is_same_client(const forward_cmd *k, const forward_cmd *other)
 {
     const dest *a = &k->req.to, *b = &other->req.to;
     return (k->script_client && k->script_client == other->script_client) ||
-           (a->src == b->src && a->conn == b->conn && a->gen == b->gen);
+           (!(a->conn & CONN_CALL) && a->src == b->src && a->conn == b->conn && a->gen == b->gen);
 }
 
 /* Whether two commands of one client must take effect in their order. */
