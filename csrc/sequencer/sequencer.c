@@ -228,6 +228,8 @@ void nd_sequencer_resume(nd_sequencer *o, uint64_t token)
         end_pause(o, i);
 }
 
+bool nd_sequencer_has_pause(const nd_sequencer *o) { return o->pauses_n > 0; }
+
 uint64_t nd_sequencer_attempt_count(const nd_sequencer *o) { return o->count; }
 
 /* ---- what is due ---- */

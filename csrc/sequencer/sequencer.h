@@ -132,6 +132,7 @@ bool nd_sequencer_is_abandoned(nd_sequencer *o, nd_tx tx, uint32_t vshard);
  * renews the pause. Returns true when all transactions are over or held back, so that none is partly applied. */
 bool nd_sequencer_pause(nd_sequencer *o, uint64_t token, uint64_t now_ms, uint64_t until_ms);
 void nd_sequencer_resume(nd_sequencer *o, uint64_t token);
+bool nd_sequencer_has_pause(const nd_sequencer *o); /* an expired pause counts until the next run */
 /* Returns how many attempts this coordinator has begun. If the count is the same as when a pause returned true,
  * nothing was applied since. */
 uint64_t nd_sequencer_attempt_count(const nd_sequencer *o);

@@ -3,6 +3,7 @@
  */
 #include "forward_kit.h"
 #include "engine/entry.h"
+#include "groups/coordinator/coordinator.h"
 #include "groups/queues/lock_table.h"
 #include "groups/txn/participants.h"
 
@@ -66,6 +67,29 @@ static void a_broken_lane_renews_a_transactions_deadline(void)
     pass_time(&c, &one, 1000);
     ND_ASSERT(!replies(&one));
     lead_group(&c, 1, 3);
+    pass_time(&c, &one, 1000);
+    ND_ASSERT(one.in_len == 5 && memcmp(one.in, "+OK\r\n", 5) == 0);
+    client_end(&one);
+    cluster_end(&c);
+}
+
+/* An SQL process pauses the sequencer for its snapshot, and its node fails before it ends the pause. */
+static void a_pause_does_not_use_up_a_transactions_deadline(void)
+{
+    cluster c;
+    nd_position position;
+    char a[16], b[16], text[64];
+    cluster_start(&c);
+    name_in(0, a);
+    name_in(1, b);
+    lead(&c, 1);
+    client one = connect_to(&c.nodes[1]);
+    pass_time(&c, &one, 100);
+    ND_ASSERT(nd_engine_pause_transactions(c.nodes[0].engine, 1, 3500, &position) == 1);
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
+    say_raw(&one, text);
+    pass_time(&c, &one, 3400);
+    ND_ASSERT(!replies(&one));
     pass_time(&c, &one, 1000);
     ND_ASSERT(one.in_len == 5 && memcmp(one.in, "+OK\r\n", 5) == 0);
     client_end(&one);
@@ -290,6 +314,7 @@ int main(void)
     a_relay_passes_on_the_release_of_a_lock_that_it_waits_for();
     a_read_follows_its_write_beside_a_lock_request();
     a_broken_lane_renews_a_transactions_deadline();
+    a_pause_does_not_use_up_a_transactions_deadline();
     a_query_about_a_lock_passes_a_transaction_that_needs_the_lock();
     a_command_that_waited_for_a_lock_keeps_its_place(true);
     a_command_that_waited_for_a_lock_keeps_its_place(false);

@@ -632,6 +632,7 @@ int nd_engine_resume_transactions(nd_engine *e, uint64_t token, nd_position *pos
     const int state = reply_position(e, position);
     if (!e->coordinator->sequencer)
         return state;
+    txn_progress_catch_up(e);
     nd_sequencer_resume(e->coordinator->sequencer, token);
     e->coordinator->due |= nd_sequencer_txn_count(e->coordinator->sequencer) != 0;
     coordinator_advance(e);

@@ -154,12 +154,18 @@ static void renew_running(nd_engine *e, vshard_bits *stuck)
     }
 }
 
+/* The wait for a pause counts as progress, because every pause expires. */
+static uint64_t queue_moved_ms(const nd_engine *e)
+{
+    return nd_sequencer_has_pause(e->coordinator->sequencer) ? dist_txn_now(e) : e->coordinator->queue.moved_ms;
+}
+
 static void renew_if_queue_moved(nd_engine *e, dist_txn *s, const vshard_bits *stuck)
 {
     for (uint32_t k = 0; k < s->n; k++)
         if (bit_is_set(stuck->bits, s->parts[k].vshard))
             return;
-    renew_transaction(e, s, e->coordinator->queue.moved_ms);
+    renew_transaction(e, s, queue_moved_ms(e));
 }
 
 /* Renews the transactions that wait for earlier ones, in the sequencer or for a batch. */
@@ -173,7 +179,7 @@ static void renew_waiting(nd_engine *e, const vshard_bits *stuck)
     }
     for (batch_member *m = all->queue.first; m; m = m->next)
         if (!vshards_intersect(stuck, &m->vshards))
-            txn_progress_renew(e, &m->to, &m->began_ms, all->queue.moved_ms);
+            txn_progress_renew(e, &m->to, &m->began_ms, queue_moved_ms(e));
 }
 
 static void renew_transactions(nd_engine *e)

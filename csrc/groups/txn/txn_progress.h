@@ -1,7 +1,8 @@
 /* txn_progress.h: the progress of distributed transactions, and of the commands that wait for them (clients/progress.h).
  *
  * A transaction moves when a request is answered or gets a notice, unless one of its groups is silent. The queue at
- * the coordinator moves when any transaction does, except for the members behind one that is stuck.
+ * the coordinator moves when any transaction does or the sequencer is paused, except for the members behind one that
+ * is stuck.
  *
  * A participant queries the coordinator about each lock that stays open (nd.fate). The reply says whether the holder
  * moves, and then so does the lock's queue. A holder with large values may keep the coordinator too busy to reply, so
