@@ -45,7 +45,7 @@ def publish_transport_status(descriptor: int, board: TransportStatus) -> None:
 
 def read_transport_status(descriptor: int) -> TransportStatus | None:
     """Returns the published state, or None if there is none or a write is in progress."""
-    whole = os.pread(descriptor, HEAD.size + BYTES_MAX, 0)
+    whole = os.pread(descriptor, os.fstat(descriptor).st_size, 0)
     if len(whole) < HEAD.size:
         return None
     length, crc = HEAD.unpack_from(whole)

@@ -184,7 +184,7 @@ class CredentialFiles:
         try:
             with open(path, "rb") as file:
                 self._require_owner_only(path)
-                return file.read(FILE_BYTES_MAX)
+                return file.read(min(os.fstat(file.fileno()).st_size, FILE_BYTES_MAX))  # it allocates that much
         except FileNotFoundError:
             return None
         except OSError as error:

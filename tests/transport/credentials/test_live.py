@@ -3,6 +3,7 @@
 # Proves: M30
 
 import hashlib
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -188,3 +189,15 @@ LIST = make_crl(AUTHORITY, 1, [], NOW_S)
 def test_a_trust_that_does_not_hold_is_not_made(pairs: list[tuple[bytes, bytes]], words: str) -> None:
     with pytest.raises(TrustError, match=words):
         trust.build_trust(CLUSTER, 1, pairs, Membership({}))
+
+
+def test_reading_a_credential_allocates_only_its_size(tmp_path: Path) -> None:
+    """Each worker reads them on its event loop whenever a node joins or leaves."""
+    files = CredentialFiles(str(tmp_path))
+    files.make()
+    files.sealing_key()
+    tracemalloc.start()
+    files.sealing_key()
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak < 1 << 20
