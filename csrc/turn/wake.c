@@ -144,10 +144,24 @@ void nd_wake_set_messages_queued(nd_wake *w, uint32_t waits) { w->mail_waits = w
 
 /* ---- ownership of the log ---- */
 
+static nd_wal_rec *reserve_records(nd_wake *w, uint32_t more)
+{
+    if (w->log.n + more > w->cap) {
+        w->cap = 2 * (w->log.n + more) + 64;
+        w->log.recs = realloc(w->log.recs, w->cap * sizeof *w->log.recs);
+        ND_ASSERT(w->log.recs);
+    }
+    return w->log.recs + w->log.n;
+}
+
 void nd_wake_lend_log(nd_wake *w, const nd_wake_log *log)
 {
-    ND_ASSERT(!w->lent && log->n == 0);
-    free_retained_bundles(w);
+    ND_ASSERT(!w->lent && (!log->n || (log->busy && !log->terms)));
+    w->log.n = 0;
+    if (log->n) /* they may be w->log.recs itself, and point into the retained bundles */
+        memmove(reserve_records(w, log->n), log->recs, log->n * sizeof *log->recs);
+    else
+        free_retained_bundles(w);
     nd_wal_rec *recs = w->log.recs;
     w->log = *log;
     w->log.recs = recs;
@@ -204,16 +218,6 @@ static uint64_t next_append_turn(nd_wake *w)
     if (w->log.turn == w->log.flying)
         w->log.turn++;
     return w->log.turn;
-}
-
-static nd_wal_rec *reserve_records(nd_wake *w, uint32_t more)
-{
-    if (w->log.n + more > w->cap) {
-        w->cap = 2 * (w->log.n + more) + 64;
-        w->log.recs = realloc(w->log.recs, w->cap * sizeof *w->log.recs);
-        ND_ASSERT(w->log.recs);
-    }
-    return w->log.recs + w->log.n;
 }
 
 /* ---- what is left for Python ---- */

@@ -4,7 +4,7 @@
  * replies. It handles client commands, including forwarded ones (groups/queues/forward.h), Raft bundles (groups/raft_bundle.h)
  * and ordinary appends. It leaves everything else untouched and reports it in the returned bits.
  *
- * Python lends the log while nothing waits there (RaftLog.lend), and takes it back before it uses it, so only one of
+ * Python lends the log while only records wait there (RaftLog.lend), and takes it back before it uses it, so only one of
  * them runs the log at a time. The log is lent in one of two states: raft/fast_path.h runs the groups, which have
  * members elsewhere, or every group is alone, as on a single node, and a durable entry is committed.
  *
@@ -45,7 +45,9 @@ typedef struct nd_wake_log {
     uint64_t segment;               /* the segment being written */
     uint32_t busy;                  /* an append is in flight */
     uint32_t names_time;            /* entries may carry their expiry time; only Python proposes those */
-    uint32_t n;                     /* records that wait for the next append; they stay until the log is lent again */
+    /* Records that wait for the next append. C's stay valid until the log is lent again. Python must keep the payloads
+     * of its own until `flying` has changed. */
+    uint32_t n;
     nd_wal_rec *recs;
     const uint64_t *terms; /* by group, borrowed, if every group is alone; else NULL, and the next two are unused */
     uint64_t *ends;        /* last index by group, borrowed */

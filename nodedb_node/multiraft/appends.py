@@ -24,6 +24,7 @@ class AppendQueue:
         self.segment, self._segment_bytes = parts.io.segment(), parts.io.stats().segment_bytes
         self.rest: RecordArray | None = None  # records that did not fit in the append in flight
         self._waiting: list[RecordArray] = []
+        self._lent_payloads: Any = None  # keeps alive what the records that C has taken over point to
 
     @property
     def pending(self) -> bool:
@@ -35,17 +36,27 @@ class AppendQueue:
         """Whether all records queued so far are on disk."""
         return self.durable >= self.turn
 
+    @property
+    def can_lend(self) -> bool:
+        """Whether the C event loop can go on from here. It submits waiting records when the append in flight ends."""
+        return not self.rest and (self.busy or not self._waiting)
+
     def copy_state_to_c(self, state: Any) -> None:
         """Hands the log over to the C event loop (csrc/turn/wake.h): copies the sequence numbers of the queued,
-        submitted and durable writes, and the current segment's number, to the C struct `state`."""
+        submitted and durable writes, the current segment's number and the waiting records to the C struct `state`."""
         state.turn, state.flying, state.durable = self.turn, self.flying, self.durable
         state.segment, state.busy, state.n = self.segment, self.busy, 0
+        self._lent_payloads = rows = self._take_waiting()
+        if rows is not None:
+            state.recs, state.n = rows.array, rows.n
 
     def copy_state_from_c(self, state: Any) -> None:
         """Copies the log's state back from the C event loop: write sequence numbers and unsubmitted records."""
+        payloads = self._lent_payloads if state.flying == self.flying else None  # otherwise C has submitted them
+        self._lent_payloads = None
         self.turn, self.flying, self.durable = int(state.turn), int(state.flying), int(state.durable)
         if state.n:
-            self.add(RecordArray(state.recs, state.n, None))
+            self.add(RecordArray(state.recs, state.n, payloads))
 
     def add(self, rows: RecordArray) -> None:
         self._waiting.append(rows)
@@ -55,8 +66,12 @@ class AppendQueue:
         self.add(RecordArray(array, len(records), keep))
 
     def take_next_batch(self) -> RecordArray | None:
-        """Returns the records for the next append, which the caller must submit."""
-        return self.rest or self._concatenate_waiting()
+        """Returns the records for the next append, which the caller must submit. Records queued after this call belong
+        to a later append."""
+        if self.rest:
+            return self.rest
+        self.flying = self.turn
+        return self._take_waiting()
 
     def submit(self, rows: RecordArray) -> None:
         """Appends as many of the records as fit, and keeps the others as `rest`."""
@@ -64,10 +79,9 @@ class AppendQueue:
         self.rest = RecordArray(rows.array + fit, rows.n - fit, rows) if fit < rows.n else None
         self._submit(rows.array, fit)
 
-    def _concatenate_waiting(self) -> RecordArray | None:
-        """Returns all waiting records as one array. Records queued after this call belong to a later append."""
+    def _take_waiting(self) -> RecordArray | None:
+        """Returns all waiting records as one array."""
         waiting, self._waiting = self._waiting, []
-        self.flying = self.turn
         if len(waiting) < 2:
             return waiting[0] if waiting else None
         total = sum(rows.n for rows in waiting)

@@ -155,8 +155,8 @@ class RaftLog:
         """Hands the log over to the C event loop (csrc/turn/wake.h), which then appends and commits without Python.
         Does nothing while Python has pending work. Every method that changes the log first reclaims it with
         take_log_from_fast_path."""
-        waits = self._appends.pending or self._compaction.pending or self._halts or self._older
-        if self.lent or self.wake is None or waits or not self._commits.is_idle:
+        waits = self._compaction.pending or self._halts or self._older
+        if self.lent or self.wake is None or waits or not (self._appends.can_lend and self._commits.is_idle):
             return
         alone = self._members is None
         if not (self._is_steady_alone() if alone else self._is_steady_shared(self.wake)):
@@ -172,7 +172,8 @@ class RaftLog:
     def _is_steady_alone(self) -> bool:
         """Whether every group has the local replica as its leader and only member, and the only writes in flight are
         entries that the C engine proposed."""
-        settled = self._appends.is_durable and self._appends.busy == (self._alone.proposed is not None)
+        appends = self._appends
+        settled = appends.is_durable and not appends.pending and appends.busy == (self._alone.proposed is not None)
         return settled and len(self._alone.groups) == len(self._groups) and not (self.halted or self._own)
 
     def _is_steady_shared(self, wake: NativeEventLoop) -> bool:

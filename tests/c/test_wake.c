@@ -292,6 +292,24 @@ static void an_append_in_flight_changes_hands(void)
     end(&s);
 }
 
+/* A busy follower nearly always has entries that wait for the next append. */
+static void waiting_records_change_hands(void)
+{
+    static stage s;
+    nd_wake_log log;
+    nd_fast_path_msg append = {.kind = ND_FAST_PATH_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2};
+    start(&s, false);
+    hear(&s, ND_FRAME_BUNDLE, append, "in flight");
+    append.request++, append.prev++, append.last++;
+    hear(&s, ND_FRAME_BUNDLE, append, "waiting");
+    nd_wake_reclaim_log(s.wake, &log);
+    ND_ASSERT(log.busy && log.n == 1);
+    nd_wake_lend_log(s.wake, &log);
+    see_it_durable(&s);
+    ND_ASSERT(s.last[s.group] == 3 && told[told_n - 1].last == 3);
+    end(&s);
+}
+
 static void records_that_need_several_appends_are_left_for_python(void)
 {
     static stage s;
@@ -489,6 +507,7 @@ int main(void)
     a_client_is_answered_once_a_majority_has_the_entry();
     a_single_node_replies_once_the_entry_is_durable();
     an_append_in_flight_changes_hands();
+    waiting_records_change_hands();
     records_that_need_several_appends_are_left_for_python();
     a_script_needs_no_python();
     a_script_is_left_for_python_while_it_runs_a_led_group();
