@@ -6,9 +6,9 @@
  *   REPLIES   u32 conn, u32 gen, u32 seq, u32 length, u8 reply_room, bytes; with ROOM_WANTED, only the reply's u32 size
  *   TAKEN     u32 conn, u32 gen, u32 bytes: of replies that the client took, or that it has gone (window.c)
  *
- * conn, gen and seq come back as they were sent. A command sent to a process that died is answered UNKNOWN when it was
- * a write (it may or may not have been logged) and TRYAGAIN when it was a read; one that could not be sent was
- * certainly not done.
+ * The request id of COMMANDS is the time of its first command, in ms. conn, gen and seq come back as they were sent.
+ * A command sent to a process that died is answered UNKNOWN when it was a write (it may or may not have been logged)
+ * and TRYAGAIN when it was a read; one that could not be sent was certainly not done.
  *
  * Backpressure. A worker always reads its rings, or two workers could deadlock. So the sender counts the bytes of
  * commands that a peer has not answered, and above forward_bytes_max the connections that have more for it are held:
@@ -155,7 +155,7 @@ static void push_commands(nd_engine *e, uint32_t worker)
     if (p->commands.len == 0)
         return;
     nd_arg part = {p->commands.p, (uint32_t)p->commands.len};
-    int rc = nd_ringset_push(e->rings, worker + 1, MSG_COMMANDS, 0, &part, 1);
+    int rc = nd_ringset_push(e->rings, worker + 1, MSG_COMMANDS, p->commands_ms, &part, 1);
     if (rc == 0 && p->commands.len <= COMMANDS_WAITING_MAX)
         return; /* the ring signals when it has room */
     if (rc != 1) {
@@ -178,6 +178,8 @@ void peer_forward(nd_engine *e, uint32_t worker, const vshard_request *req)
     size_t size = peer_command_bytes(req->argv, req->argc);
     if (p->commands.len && p->commands.len + size > PEER_MSG_BYTES)
         push_commands(e, worker);
+    if (!p->commands.len)
+        p->commands_ms = (uint32_t)progress_now_ms(e);
     uint8_t *q = extend_buffer(&p->commands, size);
     memcpy(q, &req->to->conn, 4);
     memcpy(q + 4, &req->to->gen, 4);
@@ -396,6 +398,16 @@ static bool submit_for_client(nd_engine *e, origin *from, const nd_cmdrow *row, 
     return from->room != ROOM_WANTED;
 }
 
+/* A ring is a queue like any other (clients/progress.h). Restarts the deadline of a write that may go on to another
+ * node, or returns false if its client may have got UNKNOWN already. */
+static bool renew_after_ring(nd_engine *e, uint32_t sent_ms, uint32_t vshard, const dest *to)
+{
+    if (!replicated_group_of(e, vshard))
+        return true;
+    progress_renew(e, to, &sent_ms, progress_now_ms(e));
+    return !progress_is_overdue(e, to, sent_ms);
+}
+
 /* Handles the command at data[*at..n), and advances *at. Returns false if it is malformed. */
 static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, size_t n, size_t *at, enum past past)
 {
@@ -418,9 +430,14 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
         (!(to.conn & CONN_CALL) && to.conn >= e->cfg.connections_max))
         return false;
     origin *from = peer_client_state(e, worker, to.conn, to.gen);
+    const bool is_step = is_transaction_step(e, row, &to);
+    if (past == NEW && !is_step && (row->flags & ND_CMD_WRITE) &&
+        !renew_after_ring(e, e->peers[worker].received_ms, vshard, &to)) {
+        deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
+        return true;
+    }
     if (park_if_needed(e, from, past, q, (size_t)(data + *at - q)))
         return true;
-    const bool is_step = is_transaction_step(e, row, &to);
     if (!is_step && e->waits.backlog.late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row)) {
         e->m->overload_refusals++;
         deliver_error(e, &to, e->texts[ND_TEXT_OVERLOAD]);
@@ -544,6 +561,7 @@ static void handle_message(nd_engine *e, uint32_t worker, const nd_ring_msg *msg
         good = good && blocking_receive_from_worker(e, worker, msg->type, msg->data, msg->len);
     else if (msg->type >= MSG_TOPICS)
         good = good && pubsub_receive_from_worker(e, worker, msg->type, msg->data, msg->len);
+    e->peers[worker].received_ms = (uint32_t)msg->request_id;
     for (size_t at = 0; good && msg->type < MSG_TOPICS && at < msg->len;)
         good = msg->type == MSG_COMMANDS  ? handle_command(e, worker, msg->data, msg->len, &at, NEW)
                : msg->type == MSG_REPLIES ? handle_reply(e, worker, msg, &at)

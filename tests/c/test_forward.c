@@ -595,8 +595,47 @@ static void a_damaged_leader_leaves_the_reply_to_its_successor(const char *reque
     nd_clock_set(0);
 }
 
+static void check_deadlines_after(worker *w, client *one, uint32_t ms)
+{
+    now_us += 1000 * (uint64_t)ms;
+    turn(w, 1);
+    ND_ASSERT(nd_engine_check_timeouts(w->engine, now_us) >= 0);
+    client_io(one);
+}
+
+/* The key's worker is starting or lacks CPU time, so it reads its ring late. */
+static void a_write_that_waited_in_a_ring_is_not_passed_on_after_unknown(uint32_t waited_ms)
+{
+    worker ws[WORKERS];
+    nd_remote_out out;
+    start_both(ws);
+    nd_engine *late = ws[1].engine;
+    for (uint32_t group = GROUPS / WORKERS; group < GROUPS; group++) {
+        nd_engine_set_replicated(late, group, 1);
+        nd_engine_set_role(late, group, 0, 0, 1, 2);
+    }
+    client one = connect_to(&ws[0]);
+    say(&one, "SET", key_of(1, 0), "1", 1);
+    while (!ws[0].engine->m->commands_forwarded) {
+        client_io(&one);
+        turn(&ws[0], 0);
+    }
+    check_deadlines_after(&ws[0], &one, waited_ms);
+    turn(&ws[1], 1);
+    check_deadlines_after(&ws[0], &one, 0);
+    check_deadlines_after(&ws[0], &one, 3000);
+    const bool has_error = ws[0].engine->m->deadline_refusals > 0;
+    ND_ASSERT(has_error == (waited_ms > late->cfg.deadline_ms));
+    nd_engine_set_remote_connected(late, 2, 1);
+    ND_ASSERT(nd_engine_next_outgoing_message(late, &out) == !has_error);
+    client_end(&one);
+    end_both(ws);
+}
+
 int main(void)
 {
+    a_write_that_waited_in_a_ring_is_not_passed_on_after_unknown(5000);
+    a_write_that_waited_in_a_ring_is_not_passed_on_after_unknown(2000);
     a_damaged_leader_leaves_the_reply_to_its_successor("GET n\r\n", "$-1\r\n");
     a_damaged_leader_leaves_the_reply_to_its_successor("INCR n\r\n", ":1\r\n");
     a_command_waits_as_long_as_the_one_before_it_makes_progress();
