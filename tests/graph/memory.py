@@ -156,7 +156,7 @@ class MemoryStore:
 class Work:
     """A job that calls a function of the graph, and keeps its result."""
 
-    creates, receipt = True, None
+    creates, receipt, may_move = True, None, False
 
     def __init__(self, function):
         self.function = function

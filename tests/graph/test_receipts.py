@@ -7,9 +7,9 @@ import pytest
 
 from tests.graph.memory import Process, Work
 from workers import resp
-from workers.engines.graph import forwarding, wire
-from workers.engines.graph.model import UNKNOWN_OUTCOME, GraphError
-from workers.engines.graph.storage import commits, receipts
+from workers.engines.graph import forwarding, replies, wire
+from workers.engines.graph.model import CONTENDED, UNKNOWN_OUTCOME, GraphError
+from workers.engines.graph.storage import commits, receipts, writer
 from workers.engines.graph.storage.lifetime import delete_graph
 from workers.engines.graph.storage.receipts import Receipt
 from workers.engines.graph.storage.store import read_anchor
@@ -60,6 +60,19 @@ def test_a_withdrawn_write_fails_alone_and_neither_creates_nor_deletes_a_graph()
     with pytest.raises(GraphError, match=receipts.WITHDRAWN):
         delete_graph(process.store, process.name, lambda: None, RECEIPT, process.now_ms)
     assert count_nodes(process) == 2
+
+
+def test_a_write_that_loses_every_conflict_returns_to_its_worker_unapplied():
+    """After a handover, the new leader's process commits sooner than this one ever can."""
+    process = Process()
+    leader = Process(process.rows)
+    leader.write(lambda graph: graph.create_node(["A"], {}))
+    process.store.before_commit = lambda _: leader.writer.run(leader.name, [Create(None)]) and None
+    movable = Create(None, 100)
+    movable.may_move = True
+    outcomes = process.writer.run(process.name, [movable, movable, Create(None)])
+    assert [replies.error(str(one)) for one in outcomes] == [resp.error(CONTENDED)] * 2
+    assert count_nodes(process) == 1 + writer.CONFLICTS_MAX
 
 
 def test_a_write_cannot_outlast_its_receipt():

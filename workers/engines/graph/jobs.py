@@ -42,6 +42,7 @@ class Job:
         self.host, self.writes, self.creates, self._work = host, writes, creates, work
         self.check_deadline = host.check_deadline
         self.receipt: Receipt | None = None
+        self.may_move = False
         self.began: float | None = None  # The monotonic time at which the job first ran.
         self.missing_indexes: list[Index] = []  # The indexes that the last run requested but did not create.
         # CREATE INDEX sets this if steps remain. It returns the reply to send after them.

@@ -101,17 +101,18 @@ class Process:
     # ---- on the event loop ----
 
     def _handle_request(self, body: bytes) -> Any:
-        request, receipt = _decode(body), None
-        if isinstance(request, wire.ForwardedWrite):
-            receipt = request.receipt
+        request = _decode(body)
+        receipt = request.receipt if isinstance(request, wire.ForwardedWrite) else None
+        may_move = isinstance(request, wire.MovableWrite)
+        if isinstance(request, wire.ForwardedWrite | wire.MovableWrite):
             request = request.work
         match request:
             case wire.RunQuery():
-                return self._run_query(request, receipt)
+                return self._run_query(request, receipt, may_move)
             case wire.ChangeConstraint():
-                return self._queue_write(request.name, jobs.constraint_job(request, self._settings), receipt)
+                return self._queue_write(request.name, jobs.constraint_job(request, self._settings), receipt, may_move)
             case wire.Load():
-                return self._queue_write(request.name, jobs.load_job(request, self._settings), receipt)
+                return self._queue_write(request.name, jobs.load_job(request, self._settings), receipt, may_move)
             case wire.TakeBack():
                 is_writing = request.name in self._queues  # A write that is still running must not be rolled back.
                 return b"" if is_writing else self._queue_write(request.name, jobs.empty_job(self._settings))
@@ -167,7 +168,7 @@ class Process:
         pool.submit(run)
         return future
 
-    async def _run_query(self, request: wire.RunQuery, receipt: Receipt | None) -> bytes:
+    async def _run_query(self, request: wire.RunQuery, receipt: Receipt | None, may_move: bool) -> bytes:
         job: Job | bytes
         if len(request.text) > SHORT_TEXT_BYTES:
             job = await self._run_for_reply(self._readers, jobs.query_job, request, self._settings)
@@ -187,7 +188,8 @@ class Process:
             )
             if reply is None and request.mode in (wire.Mode.READ_ONLY, wire.Mode.EXPLAIN):
                 return replies.error(EMPTY_KEY)
-            reply = reply or await self._queue_write(request.name, job, receipt)  # Any GRAPH.QUERY creates the graph.
+            # Any GRAPH.QUERY creates the graph.
+            reply = reply or await self._queue_write(request.name, job, receipt, may_move)
             if job.deferred_reply is None or reply.startswith(b"-"):
                 return reply
             timeout_ms = request.timeout_ms or jobs.LOAD_TIMEOUTS * self._settings.timeout_ms
@@ -205,8 +207,10 @@ class Process:
         reply = await self._run_for_reply(self._readers, self._run_read_query, name, jobs.memory_job(self._settings))
         return reply or replies.error(EMPTY_KEY)
 
-    def _queue_write(self, name: bytes, job: Job, receipt: Receipt | None = None) -> asyncio.Future[bytes]:
-        job.receipt = receipt
+    def _queue_write(
+        self, name: bytes, job: Job, receipt: Receipt | None = None, may_move: bool = False
+    ) -> asyncio.Future[bytes]:
+        job.receipt, job.may_move = receipt, may_move
         future: asyncio.Future[bytes] = self._loop.create_future()
         if name not in self._queues:
             self._queues[name] = deque()

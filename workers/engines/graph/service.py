@@ -25,6 +25,7 @@ from workers import resp
 from workers.engines.graph import registry, wire
 from workers.engines.graph.forwarding import UnavailableError, WriteForwarder
 from workers.engines.graph.maintenance import GraphMaintenance
+from workers.engines.graph.model import CONTENDED
 from workers.engines.graph.storage.layout import home_vshard, is_draft_name
 from workers.engines.graph.wire import AskGraphs, Phase, Piece
 from workers.sidecar.dependencies import missing_package_error
@@ -38,6 +39,8 @@ BASE_BYTES = 64 << 20
 PIECE_BYTES = 1 << 20
 BUSY_S, PERIOD_S = 2.0, 10.0  # A worker that waits so long in one period for others' processes starts its own.
 UNREACHED = "cannot be reached"  # This text in an error means that the request was never sent to the other node.
+MOVES_MAX = 4  # A write is routed again so often after conflicts. Then it stays, and tries until its timeout.
+_CONTENDED = resp.error(CONTENDED)
 LIST_QUERIES = msgspec.msgpack.encode(wire.ListQueries())
 FORGOTTEN = "TRYAGAIN the worker that ran the query has restarted: try again"
 
@@ -117,32 +120,42 @@ class GraphService:
         return [one for answer in answers for one in msgspec.msgpack.decode(answer, type=list[wire.QueryState])]
 
     async def _route_request(self, work: wire.Work, may_write: bool) -> bytes:
-        is_new = (
-            isinstance(work, wire.RunQuery)
-            and work.mode is wire.Mode.PROFILE
-            and self.cluster_apply_level < levels.GRAPH_PROFILE
-        )
-        route = self._host.page.routes()[home_vshard(work.name)] if may_write and not is_new else None
-        if route is not None and route.serving and (route.node, route.worker) != self._own:
-            if route.node != self._own[0] and self.cluster_apply_level >= levels.RECEIPTS:
-                return await self._write_at_other_node(route.node, int(route.worker), work)
-            try:
-                return await self._run_remote(route.node, int(route.worker), work)
-            except UnavailableError:
-                return await self._run_local(work)
-        return await (self._run_local(work) if may_write or self._process.starts else self._read_at_home(work))
+        if may_write and isinstance(work, wire.Write) and self._host.boot.others:
+            # The leader's process wins every conflict with a distant one, so a write follows a new leader.
+            for _ in range(MOVES_MAX):
+                if (reply := await self._run_at_home(work, wire.MovableWrite(work))) != _CONTENDED:
+                    return reply
+        if may_write:
+            return await self._run_at_home(work, work)
+        return await (self._run_local(work) if self._process.starts else self._read_at_home(work))
 
-    async def _write_at_other_node(self, node: int, worker: int, work: wire.Work) -> bytes:
-        """Runs a write beside the home's leader, or here if that node has not applied it."""
+    async def _run_at_home(self, work: wire.Work, request: wire.Work | wire.MovableWrite) -> bytes:
+        """Runs a request that may write beside the home's leader, or here if that has not applied it. `request` is the
+        form of `work` for this node's processes."""
+        level, route = self.cluster_apply_level, self._host.page.routes()[home_vshard(work.name)]
+        is_new = isinstance(work, wire.RunQuery) and work.mode is wire.Mode.PROFILE and level < levels.GRAPH_PROFILE
+        if is_new or not route.serving or (route.node, route.worker) == self._own:
+            return await self._run_local(request)
+        is_here = route.node == self._own[0]
+        if not is_here and level >= levels.RECEIPTS:
+            return await self._write_at_other_node(route.node, int(route.worker), work) or await self._run_local(
+                request
+            )
+        try:
+            return await self._run_remote(route.node, int(route.worker), request if is_here else work)
+        except UnavailableError:
+            return await self._run_local(request)
+
+    async def _write_at_other_node(self, node: int, worker: int, work: wire.Work) -> bytes | None:
+        """Returns the write's reply, or None if that node has not applied it."""
 
         def is_replaced() -> bool:
             route = self._host.page.routes()[home_vshard(work.name)]
             return route.serving and route.node != node
 
         if not isinstance(work, wire.Write):  # A copy shares no commit with other writes.
-            return await self._run_local(work)
-        reply = await self._forwarder.run(work, partial(self._run_remote, node, worker), is_replaced)
-        return reply or await self._run_local(work)
+            return None
+        return await self._forwarder.run(work, partial(self._run_remote, node, worker), is_replaced)
 
     async def _read_at_home(self, work: wire.Work) -> bytes:
         """Runs a read of a worker that has had no process so far."""
@@ -176,7 +189,7 @@ class GraphService:
             self._told = link, conditions
         return link
 
-    async def _run_local(self, work: wire.Work | msgspec.Raw) -> bytes:
+    async def _run_local(self, work: wire.ToProcess | msgspec.Raw) -> bytes:
         # Do not start the process just to list its queries.
         if self._process.link is None and work == msgspec.Raw(LIST_QUERIES):
             return msgspec.msgpack.encode([])

@@ -102,6 +102,12 @@ class ForwardedWrite(Message, frozen=True):
     receipt: Receipt
 
 
+class MovableWrite(Message, frozen=True):
+    """Runs a write of this node, but gives up after a few conflicts. Reply: that of `work`, or the error CONTENDED."""
+
+    work: Write
+
+
 class ListQueries(Message, frozen=True):
     """Lists the running and waiting queries. Reply: a list of QueryState, as MessagePack."""
 
@@ -156,7 +162,8 @@ class ProcessMetrics(Struct, frozen=True, array_like=True):
 
 
 Work = Write | Copy | CopyPartitioned | MeasureMemory | Step
-ToProcess = Configure | Conditions | Work | ForwardedWrite | ListQueries | Sweep | TakeBack | RunDeferred | Measure
+_Upkeep = Configure | Conditions | ListQueries | Sweep | TakeBack | RunDeferred | Measure
+ToProcess = Work | ForwardedWrite | MovableWrite | _Upkeep
 
 
 # ---- to the worker ----

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import groupby
+from itertools import groupby, takewhile
 from typing import Protocol
 
-from workers.engines.graph.model import GraphError
+from workers.engines.graph.model import CONTENDED, GraphError
 from workers.engines.graph.storage import layout, search, values
 from workers.engines.graph.storage.cache import CacheManager
 from workers.engines.graph.storage.changes import UncommittedChanges
@@ -29,6 +29,7 @@ from workers.engines.graph.storage.store import Store, StoreError
 from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
 
 BATCH_MS = 100  # No further query joins a batch that has run so long.
+CONFLICTS_MAX = 3  # After so many, a job that may move to another process gives up.
 CHANGES_SHARE = 4  # Uncommitted changes may use the caches' memory limit divided by this.
 
 
@@ -37,6 +38,7 @@ class Job(Protocol):
 
     creates: bool  # Whether the job creates the graph if it does not exist.
     receipt: Receipt | None  # Set if another node has forwarded the job.
+    may_move: bool  # Its worker can send it to another process, so it may fail with CONTENDED.
 
     def check_deadline(self) -> None:
         """Raises GraphError if the job has timed out."""
@@ -58,7 +60,7 @@ class Writer:
 
     def run(self, name: bytes, jobs: Sequence[Job]) -> list[bytes | GraphError]:
         """Runs the first jobs, at least one, and returns their replies or errors."""
-        withdrawn = set[Receipt]()
+        withdrawn, conflicts_left = set[Receipt](), CONFLICTS_MAX
         while True:
             are_withdrawn, first = next(groupby(jobs, lambda job: job.receipt in withdrawn))
             if are_withdrawn:
@@ -69,6 +71,9 @@ class Writer:
                 withdrawn.update(error.receipts)
             except (ConflictError, DeletedError):
                 self.conflicts += 1
+                conflicts_left -= 1
+                if conflicts_left <= 0 and jobs[0].may_move:
+                    return [GraphError(CONTENDED) for _ in takewhile(lambda job: job.may_move, jobs)]
 
     def _attempt(self, name: bytes, jobs: Sequence[Job]) -> list[bytes | GraphError]:
         receipts = [job.receipt for job in jobs if job.receipt]
