@@ -68,6 +68,18 @@ def test_the_pause_outlasts_its_duration_while_transactions_move(monkeypatch) ->
         snapshot_at(Sequencer([None] * 12 + [b"1"], b"1"))
 
 
+def test_a_pause_keeps_its_place_through_a_failover_without_keeping_the_coordinator_busy(monkeypatch) -> None:
+    clock, sequencer = Mock(now_s=0.0), Sequencer([None], b"1")
+
+    async def sleep(seconds):
+        clock.now_s += seconds
+        sequencer.before = [b"1" if clock.now_s > 1.5 else None]
+
+    clock.time, counted = lambda: clock.now_s, AsyncMock(side_effect=sleep)
+    monkeypatch.setattr(isolation, "asyncio", Mock(get_running_loop=lambda: clock, sleep=counted))
+    assert snapshot_at(sequencer) == "rows" and clock.now_s < 1.55 and counted.await_count < 150
+
+
 def test_a_retry_gets_the_time_that_slow_snapshots_need(monkeypatch) -> None:
     clock, length, pauses_ms = Mock(now_s=0.0), PauseLength(), []
     clock.time = lambda: clock.now_s

@@ -23,8 +23,9 @@ from workers.resp import ReplyError
 from workers.sidecar.link import Refused
 from workers.sidecar.wire import Share
 
-PAUSE_MS = 1_000  # the usual limit without progress, and then for the snapshots
-POLL_S = 0.001
+PAUSE_MS = 1_000  # the usual limit for the snapshots
+POLL_S_MIN, POLL_S_MAX = 0.001, 0.02  # each poll takes time from the coordinator, for which the pause waits
+POLL_SHARE = 16  # the time to the next poll is the wait so far divided by this
 BUSY = "TRYAGAIN distributed transactions did not pause for the query's snapshot: try again in a moment"
 RESUMED = "TRYAGAIN distributed transactions resumed before the query had its snapshot: try again in a moment"
 T = TypeVar("T")
@@ -89,17 +90,18 @@ async def handle_sequencer_pause(sequencer: Sequencer, request: PauseTransaction
     """Pauses or resumes the sequencer. Returns its position, or empty bytes on failure.
 
     A pause waits for earlier transactions while they make progress, until the query's deadline has surely passed.
+    They may stand still for half of it, as in a failover or an earlier pause. A retry would begin behind later ones.
     """
     if not request.duration_ms:
         return sequencer.resume(request.token)
     now = asyncio.get_running_loop().time
     began_s = moved_s = now()
     moved_ms = sequencer.moved_ms()
-    while now() < min(moved_s + request.duration_ms / 1000, began_s + deadline_ms / 1000):
+    while now() < min(moved_s + deadline_ms / 2000, began_s + deadline_ms / 1000):
         if (position := sequencer.pause(request.token, request.duration_ms)) is not None:
             return position
         if sequencer.moved_ms() != moved_ms:
             moved_ms, moved_s = sequencer.moved_ms(), now()
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(min(POLL_S_MAX, max(POLL_S_MIN, (now() - began_s) / POLL_SHARE)))
     sequencer.resume(request.token)
     return b""
