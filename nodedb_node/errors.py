@@ -52,6 +52,7 @@ class Kind(Enum):
 # caller whose command is safe to apply twice adds UNKNOWN.
 NOT_APPLIED = ("TRYAGAIN", "CLUSTERDOWN", "OVERLOAD", "DEADLINE")
 # All errors after which a retry is safe: the others need another address, an operator or a long wait.
+UNREACHED = "cannot be reached"  # in an error, this text means that the request was never sent to the other node
 RETRYABLE = frozenset({*NOT_APPLIED, "MOVED", "NOSPACE", "LOADING"})
 
 

@@ -89,6 +89,19 @@ def test_announcements_are_repeated_when_the_peer_has_a_new_session() -> None:
         assert sent.count(Type.DAMAGED) == sent.count(Type.LEADERS) == reports
 
 
+def test_a_relay_has_lanes_to_both_ends() -> None:
+    """Lanes join the workers that share vShards."""
+    nodes = tuple(Node(n, f"{n:040x}", "127.0.0.1", 1, 2, 3, 4, worker_count=min(n, 2)) for n in (1, 2, 3))
+    stage: Any = Stage()
+    cluster = Cluster("c" * 32, 8, 1, nodes, level=levels.OWN)
+    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, *[stage] * 4)
+    lanes.opened(stage, stage.defer)
+    for lane in (1, 2):
+        lanes.on_peer(PeerUp(NodeId(nodes[1].node_id), Process(lane), 7))
+    stage.later.pop(0)()
+    assert [lanes.relays_to(*to) for to in ((3, 0), (3, 1), (2, 0))] == [[(2, 0)], [(2, 1)], []]
+
+
 def test_clusterdown_counts_the_voters_of_a_group() -> None:
     nodes = tuple(Node(n, f"{n:040x}", "127.0.0.1", 1, 2, 3, 4) for n in range(1, 8))
     cluster = Cluster(

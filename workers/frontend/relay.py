@@ -1,7 +1,7 @@
 """Serves the requests between workers that cannot be answered at once: engine requests and shared document updates.
 
-A request for another node's share is relayed to the worker that leads it there. Invariant: every request gets
-exactly one reply. Does I/O: it waits.
+A request for another node's share is relayed to the worker that leads it there, through a third node if the link is
+cut. Invariant: every request gets exactly one reply. Does I/O: it waits.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgspec
 
-from nodedb_node.errors import Kind
+from nodedb_node.errors import UNREACHED, Kind
 from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import documents
 from nodedb_node.native.engine import Engine
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from nodedb_node.rpc.messages import Type
     from nodedb_node.transport.interface import ReceivedMessage
 
+RELAYS_MAX = 2  # if so many other nodes cannot reach a node either, it is probably down
+
 
 class RelaySessions(Protocol):
     """The part of CommandDispatcher that the relay needs."""
@@ -42,6 +44,7 @@ class RemoteWorkers(Protocol):
     """Sends requests to the workers of other nodes that share vShards with this one."""
 
     async def ask(self, node: int, worker: int, type_: Type, body: bytes, deadline_ms: int) -> bytes: ...
+    def relays_to(self, node: int, worker: int) -> list[tuple[int, int]]: ...
 
 
 class OwningWorker(Protocol):
@@ -69,11 +72,11 @@ class RequestRelay:
             self._sessions.local_admin.engine.answer_deferred(number, resp.error(error) if error else resp.bulk(answer))
             self._sessions.flush()
 
-        self._tasks.start(self._await_and_reply(self._handle_request(question), reply))
+        self._tasks.start(self._await_and_reply(self._handle_request(question, is_own=True), reply))
 
     def on_remote_request(self, arrival: ReceivedMessage, reply: Callable[[bytes], None]) -> None:
         """Serves a request from a worker of another node."""
-        said = self._handle_request(DECODER.decode(arrival.body))
+        said = self._handle_request(DECODER.decode(arrival.body), is_own=False)
         self._tasks.start(
             self._await_and_reply(said, lambda error, answer: reply(msgspec.msgpack.encode((error, answer))))
         )
@@ -88,7 +91,7 @@ class RequestRelay:
         finally:
             reply(error, answer)
 
-    async def _handle_request(self, question: Request | Routed) -> Any:
+    async def _handle_request(self, question: Request | Routed, is_own: bool) -> Any:
         match question:
             case BroadcastSharedDocument(number, version, data):
                 others = [node.number for node in self._host.boot.others]
@@ -99,18 +102,29 @@ class RequestRelay:
                 return await self._sessions.local_admin.shared[number].send_to_workers(version, data)
         request = cast(Routed, question)
         if request.share.node != self._host.boot.node_number:
-            return await self._forward_to_worker(request.share.node, request.share.worker, request)
+            return await self._forward_to_share(request, may_relay=is_own)
         if isinstance(request, VersionedRequest):
             return await serve_versioned(
                 request, self._sessions.local_admin.shared[documents.SCHEMAS], self._router.answer
             )
         return await self._router.answer(request)
 
+    async def _forward_to_share(self, request: Routed, may_relay: bool) -> msgspec.Raw:
+        """Forwards a request to its share's worker. A relay sends it on like its own, but to no further relay."""
+        target, remote = (request.share.node, request.share.worker), self._host.remote_workers()
+        for relay in remote.relays_to(*target)[:RELAYS_MAX] if remote and may_relay else ():
+            try:
+                return await self._forward_to_worker(*relay, request)
+            except resp.ReplyError as error:
+                if UNREACHED not in str(error):
+                    raise
+        return await self._forward_to_worker(*target, request)
+
     async def _forward_to_worker(self, node: int, worker: int, question: Request | Routed) -> msgspec.Raw:
         """Forwards a request to a worker of another node, and returns its reply. Raises ReplyError."""
         remote = self._host.remote_workers()
         if remote is None:
-            raise resp.ReplyError(f"TRYAGAIN node {node} cannot be reached yet: try again in a moment")
+            raise resp.ReplyError(f"TRYAGAIN node {node} {UNREACHED} yet: try again in a moment")
         from nodedb_node.rpc.messages import Type  # imported late: a single node never needs it
 
         deadline_ms = self._host.engine.timeouts.command_ms

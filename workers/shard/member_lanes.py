@@ -18,6 +18,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.clocks.cluster import LATE_MS
+from nodedb_node.errors import UNREACHED
 from nodedb_node.ids import CONTROL, GroupId, NodeId, NodeNumber, Process
 from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import Cluster, Node, lane_number, node_of, worker_number_of_lane
@@ -315,11 +316,20 @@ class MemberLanes:
         wrote, self._took, self._wrote = self._wrote, False, False
         self._turns.on_remote(wrote)
 
+    def relays_to(self, node: int, worker: int) -> list[tuple[int, int]]:
+        """If the lane to this worker is down, returns the connected workers of other nodes that have a lane to it."""
+        target = lane_number(node, worker)
+        if target in self._up or target not in self._ranges or self._cluster.level < levels.RECEIPTS:
+            return []
+        common = max(self._ranges[target].start, self._vshards.start)
+        relays = (one for one in sorted(self._up) if node_of(one) != node and common in self._ranges[one])
+        return [(node_of(one), worker_number_of_lane(one)) for one in relays]
+
     async def ask(self, node: int, worker: int, type_: Type, body: bytes, deadline_ms: int) -> bytes:
         """Sends a request to a worker of another node and returns its reply. Raises ReplyError."""
         member = lane_number(node, worker)
         if self._transport is None or member not in self._up:
-            raise resp.ReplyError(f"TRYAGAIN node {node} cannot be reached: try again in a moment")
+            raise resp.ReplyError(f"TRYAGAIN node {node} {UNREACHED}: try again in a moment")
         done: asyncio.Future[Answer | AnyStatus] = self._loop.create_future()
 
         def on_call_finished(end: Answer | AnyStatus) -> None:

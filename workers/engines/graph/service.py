@@ -17,7 +17,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from nodedb_node.errors import Kind
+from nodedb_node.errors import UNREACHED, Kind
 from nodedb_node.host import extras
 from nodedb_node.membership import levels
 from nodedb_node.partition import worker_of_vshard
@@ -38,7 +38,6 @@ from workers.sidecar.wire import Share
 BASE_BYTES = 64 << 20
 PIECE_BYTES = 1 << 20
 BUSY_S, PERIOD_S = 2.0, 10.0  # A worker that waits so long in one period for others' processes starts its own.
-UNREACHED = "cannot be reached"  # This text in an error means that the request was never sent to the other node.
 MOVES_MAX = 4  # A write is routed again so often after conflicts. Then it stays, and tries until its timeout.
 _CONTENDED = resp.error(CONTENDED)
 LIST_QUERIES = msgspec.msgpack.encode(wire.ListQueries())

@@ -1,0 +1,55 @@
+"""An engine's request reaches a node behind a cut link through one other node."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+import msgspec
+import pytest
+
+from nodedb_node.errors import UNREACHED
+from workers import resp
+from workers.engines.sql.wire import PauseTransactions
+from workers.frontend.relay import RequestRelay
+from workers.sidecar.wire import Share
+
+NODES = (1, 2, 3, 4)
+
+
+class Node:
+    """The lanes and the relay of a node with one worker."""
+
+    def __init__(self, number, network, cut):
+        self.number, self.network, self.cut = number, network, cut
+        self.sessions, self.router = Mock(), Mock(answer=AsyncMock(return_value=number))
+        host = Mock(boot=Mock(node_number=number), remote_workers=lambda: self)
+        self.relay = RequestRelay(host, self.sessions, self.router)
+
+    def reaches(self, node):
+        return node != self.number and {self.number, node} not in self.cut
+
+    def relays_to(self, node, worker):
+        return [] if self.reaches(node) else [(other, 0) for other in NODES if self.reaches(other)]
+
+    async def ask(self, node, worker, type_, body, deadline_ms):
+        if not self.reaches(node):
+            raise resp.ReplyError(f"TRYAGAIN node {node} {UNREACHED}")
+        reply = asyncio.get_running_loop().create_future()
+        self.network[node].relay.on_remote_request(Mock(body=body), reply.set_result)
+        return await reply
+
+
+@pytest.mark.parametrize("cut_from", [(), (1,), (1, 2), (1, 2, 3)])
+def test_a_request_arrives_once_unless_no_node_reaches_its_target(cut_from):
+    network = {}
+    network |= {number: Node(number, network, [{4, other} for other in cut_from]) for number in NODES}
+
+    async def request():
+        reply, admin = asyncio.get_running_loop().create_future(), network[1].sessions.local_admin
+        admin.engine.answer_deferred = lambda _, answer: reply.set_result(answer)
+        admin.defer(PauseTransactions(1, 1, Share(4, 0, b"")), 0)
+        return await asyncio.wait_for(reply, 10)
+
+    is_down = len(cut_from) == 3
+    wanted = resp.error(f"TRYAGAIN node 4 {UNREACHED}") if is_down else resp.bulk(msgspec.msgpack.encode(4))
+    assert asyncio.run(request()) == wanted
+    assert [network[number].router.answer.await_count for number in NODES] == [0, 0, 0, not is_down]
