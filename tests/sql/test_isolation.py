@@ -1,18 +1,19 @@
 """Snapshots count only if the sequencer stood still while they were taken."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import msgspec
 import pytest
 
+from nodedb_node.clocks.system import now_us
 from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.sql import service as service_module
 from workers.engines.sql.run import isolation
 from workers.engines.sql.run.isolation import PauseLength, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.service import SqlService
-from workers.engines.sql.wire import AskTables
+from workers.engines.sql.wire import AnswerQuery, AskTables
 from workers.resp import ReplyError
 from workers.sidecar.link import ENDED, Refused
 from workers.sidecar.wire import Share
@@ -159,3 +160,14 @@ def test_a_query_that_is_passed_on_ends_at_most_one_process(monkeypatch, error, 
     with pytest.raises(ReplyError, match=error):
         asyncio.run(service.query(Mock()))
     assert ask.await_count == nodes_asked
+
+
+@pytest.mark.parametrize("silent_us", [0, 5_000_000])
+def test_a_node_whose_other_worker_is_silent_refuses_a_query_that_is_passed_on(silent_us) -> None:
+    host = MagicMock(boot=MagicMock(workers=2, worker=1))
+    host.engine.timeouts = derive_timeouts(4_000)
+    host.shm.metrics = lambda _: Mock(heartbeat_us=now_us() - silent_us)
+    service = SqlService(host, Mock(), Mock())
+    service.sidecar = Mock(ensure_started=AsyncMock(return_value=Mock(call=AsyncMock(return_value=b"rows"))))
+    with pytest.raises(ReplyError, match="restarting") if silent_us else nullcontext():
+        assert asyncio.run(service.answer(AnswerQuery(Mock(), SHARES[0]))) == b"rows"

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 from nodedb_node.config import ENTRY_BYTES_MAX
 from nodedb_node.host.boot import BootParams
@@ -13,6 +15,8 @@ from workers.sidecar.wire import Share
 
 OTHER_NODES_MAX = 2  # how many are tried in one round
 QUERY_BYTES_MAX = ENTRY_BYTES_MAX // 2
+SILENT_US = 1_000_000  # an idle worker's heartbeat comes four times in this time
+WORKER_SILENT = "TRYAGAIN a worker of this node is restarting or busy: try again in a moment"
 TOO_LARGE = "TRYAGAIN this node's copy cannot answer, and the reply is too large to pass on: use another node"
 
 
@@ -29,6 +33,14 @@ def other_nodes(boot: BootParams, peers: ClusterClient, turn: int) -> list[Share
     workers = {share.node: share.worker for share in leaders[at:] + leaders[:at]}
     nodes = [*workers, *(node.number for node in boot.others if node.number not in workers)]
     return [Share(node, workers.get(node, 0), b"") for node in nodes[:OTHER_NODES_MAX]]
+
+
+def require_live_workers(boot: BootParams, metrics_of_process: Callable[[int], Any], now_us: int) -> None:
+    """Refuses a query that was passed on while another worker of this node is silent. The query would wait for that
+    worker until its deadline, and its sender could then try no other node."""
+    others = (worker for worker in range(boot.workers) if worker != boot.worker)
+    if any(metrics_of_process(worker + 1).heartbeat_us + SILENT_US < now_us for worker in others):
+        raise Refused(WORKER_SILENT)
 
 
 def checked_reply(reply: bytes) -> bytes:

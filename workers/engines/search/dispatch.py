@@ -19,7 +19,7 @@ from nodedb_node.membership.placement import planned_replica_nodes
 from nodedb_node.partition import VSHARDS, bounds
 from workers import resp
 from workers.engines.search.wire import RunQuery
-from workers.sidecar.copies import QUERY_BYTES_MAX, checked_reply, has_other_copies, other_nodes
+from workers.sidecar.copies import QUERY_BYTES_MAX, checked_reply, has_other_copies, other_nodes, require_live_workers
 from workers.sidecar.link import Refused, decode
 from workers.sidecar.manager import MOVED_S, OwningWorker
 from workers.sidecar.router import ClusterClient
@@ -77,6 +77,7 @@ class QueryDispatcher:
 
     async def answer(self, asked: RunQuery) -> bytes:
         """Runs a command that another node has passed on."""
+        require_live_workers(self._host.boot, self._host.shm.metrics, now_us())
         run = self._on_replicas if self._replica_shares() else self._on_leaders
         return checked_reply(await run(asked.index, asked.argv, asked.resp))
 

@@ -69,7 +69,7 @@ from workers.engines.sql.wire import (
     Visible,
 )
 from workers.resp import ReplyError
-from workers.sidecar.copies import checked_reply, has_other_copies, other_nodes
+from workers.sidecar.copies import checked_reply, has_other_copies, other_nodes, require_live_workers
 from workers.sidecar.dependencies import SQL, missing_package_error
 from workers.sidecar.link import ENDED, Link, ProcessExited, Refused, decode
 from workers.sidecar.manager import OwningWorker, Sidecar, SidecarSpec
@@ -229,6 +229,7 @@ class SqlService:
     async def answer(self, request: WorkerRequest) -> Any:
         """The reply to another worker's request; raises Refused."""
         if isinstance(request, AnswerQuery):
+            require_live_workers(self._host.boot, self._host.shm.metrics, now_us())
             return checked_reply(await self._query_unless_stalled(request.command))
         if isinstance(request, CallLockTable):
             return await self.locks.server.handle_request(request.call)
