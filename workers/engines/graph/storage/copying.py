@@ -93,6 +93,7 @@ class _CopyJob:
     """The job that fills the temporary graph. Without `fill`, it only creates that graph."""
 
     receipt: Receipt | None = None
+    may_move = False
 
     def __init__(self, fill: Callable[[StoredGraph], None] | None, check_deadline: Callable[[], None]) -> None:
         self._fill, self._check_deadline = fill, check_deadline
