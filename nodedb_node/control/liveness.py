@@ -143,7 +143,9 @@ class LivenessMonitor:
 
     def _refuse_duplicate_node(self, peer: hello.Hello, source: Address) -> hello.Refusal | None:
         """Refuses a connection from a copy of a running node. Control processes connect only on demand, so the SWIM
-        probes decide whether the original still runs."""
+        probes decide whether the original still runs. They say nothing of its workers, whose generations grow alone."""
+        if peer.lane != CONTROL:
+            return None
         for number, node in self._nodes.items():
             if node.node_id == peer.node_id and self._is_duplicate_node(number, peer.generation, source):
                 return hello.duplicate_identity_refusal(

@@ -167,13 +167,14 @@ def test_blocked_consumers_are_served_behind_a_cut_link(cluster, own_network):
 # Proves: R35
 def test_the_peers_of_a_crashed_worker_are_told(cluster):
     def notices():
-        return [cluster.log_of(node).count("its process has exited") for node in (1, 2, 4, 5)]
+        return [cluster.log_of(node).count("its process has exited") for node in cluster.numbers]
 
-    before = notices()
-    (worker,) = (one.pid for one in cluster.document(3).processes if one.name == "worker-0")
-    os.kill(worker, signal.SIGKILL)
-    wait_for(lambda: notices() == [n + 1 for n in before], "each peer to close its lane", WAIT_S)
-    wait_for(lambda: not cluster.missing() and cluster.leaders_are_balanced(), "the worker to lead again", WAIT_S)
+    for victim in (3, 4):  # the second notice must also reach the worker that has restarted
+        wanted = [count + (node != victim) for node, count in zip(cluster.numbers, notices(), strict=True)]
+        (worker,) = (one.pid for one in cluster.document(victim).processes if one.name == "worker-0")
+        os.kill(worker, signal.SIGKILL)
+        wait_for(lambda wanted=wanted: notices() == wanted, "each peer to close its lane", WAIT_S)
+        wait_for(lambda: not cluster.missing() and cluster.leaders_are_balanced(), "the worker to lead again", WAIT_S)
     wait_for(lambda: cluster.node(1).metric('lane_sessions{process="worker-0"}') == 4, "control to leave", WAIT_S)
 
 
