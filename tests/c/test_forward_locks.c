@@ -46,21 +46,27 @@ static void pass_time(cluster *c, client *one, uint32_t ms)
     }
 }
 
+/* Sends a transaction on keys of groups 0 and 1. */
+static void say_mset_across_groups(client *one)
+{
+    char a[16], b[16], text[64];
+    name_in(0, a);
+    name_in(1, b);
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
+    say_raw(one, text);
+}
+
 /* A participant's leader hears nothing, but is still heard. So its lanes break late, and the election follows that. */
 static void a_broken_lane_renews_a_transactions_deadline(void)
 {
     cluster c;
-    char a[16], b[16], text[64];
     cluster_start(&c);
-    name_in(0, a);
-    name_in(1, b);
     lead(&c, 1);
     lead_group(&c, 1, 2);
     nd_engine_set_error_text(c.nodes[0].engine, ND_TEXT_UNKNOWN, "UNKNOWN outcome");
     c.cut[0][1] = c.cut[2][1] = true;
     client one = connect_to(&c.nodes[0]);
-    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
-    say_raw(&one, text);
+    say_mset_across_groups(&one);
     go_on_until_queued(&c, &one, c.nodes[0].engine);
     pass_time(&c, &one, 2500);
     nd_engine_set_remote_connected(c.nodes[0].engine, 2, 0);
@@ -78,16 +84,12 @@ static void a_pause_does_not_use_up_a_transactions_deadline(void)
 {
     cluster c;
     nd_position position;
-    char a[16], b[16], text[64];
     cluster_start(&c);
-    name_in(0, a);
-    name_in(1, b);
     lead(&c, 1);
     client one = connect_to(&c.nodes[1]);
     pass_time(&c, &one, 100);
     ND_ASSERT(nd_engine_pause_transactions(c.nodes[0].engine, 1, 3500, &position) == 1);
-    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
-    say_raw(&one, text);
+    say_mset_across_groups(&one);
     pass_time(&c, &one, 3400);
     ND_ASSERT(!replies(&one));
     pass_time(&c, &one, 1000);
