@@ -578,7 +578,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
             wait_for(
                 lambda: queries.done >= enough, lambda: "statements are not answered", time.monotonic() + RECOVERY_S
             )
-        has_violation = any(one.strange for one in everyone)  # later faults could delete the logs that explain it
+        has_violation = any(one.strange for one in everyone)  # later faults would change the state that explains it
         return has_violation or time.monotonic() > deadline or 0 < options.queries <= queries.done
 
     for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, metrics, clients, bystanders):

@@ -66,7 +66,7 @@ SQL_PORTS = {"NODEDB_SQL_PORT": "1"}  # add this to a cluster's settings to give
 SENTINEL_PORT_OFFSET = 7
 SENTINEL_PORT = "NODEDB_CLIENTS_SENTINEL_PORT"  # with this setting, each node gets its own Sentinel port
 JOIN_S = 5.0  # additional start time allowed for each worker
-DIFFERENCES = "differences.log"  # has what the nodes reported before their logs were emptied
+EARLIER = "earlier-"  # a file with this prefix has what a node logged before its last start
 STOP_S = 20.0
 SPREAD_S = 15.0
 MIB = 1 << 20
@@ -251,9 +251,9 @@ class LocalCluster:
         if self.pid(node):
             raise Failed(f"node {node} runs already")
         zone = ["--zone", self.zones[node - 1]] if node <= len(self.zones) else []
-        if found := reported_differences(self.log_file(node)):
-            with Path(self.directory, DIFFERENCES).open("a") as kept:
-                kept.write(found)
+        if logged := self.log_of(node):
+            with Path(self.directory, EARLIER + self.log_file(node).name).open("a") as kept:
+                kept.write(logged)
         self.log_file(node).write_bytes(b"")
         self.node(node).start("--peers", self.peers, *zone, *more, wait=False, detached=True)
 
@@ -382,7 +382,7 @@ def down(cluster: LocalCluster) -> None:
         os.kill(cluster.pid(node), signal.SIGTERM)
     still = "nodes do not end; see their logs"
     wait_for(lambda: not any(map(cluster.pid, running)), lambda: still, time.monotonic() + STOP_S)
-    logs = Path(cluster.directory, DIFFERENCES), *map(cluster.log_file, cluster.numbers)
+    logs = *Path(cluster.directory).glob(f"{EARLIER}*"), *map(cluster.log_file, cluster.numbers)
     if found := "".join(map(reported_differences, logs)):
         raise Failed(found)
 
