@@ -52,8 +52,13 @@ class Kind(Enum):
 # caller whose command is safe to apply twice adds UNKNOWN.
 NOT_APPLIED = ("TRYAGAIN", "CLUSTERDOWN", "OVERLOAD", "DEADLINE")
 # All errors after which a retry is safe: the others need another address, an operator or a long wait.
-UNREACHED = "cannot be reached"  # in an error, this text means that the request was never sent to the other node
 RETRYABLE = frozenset({*NOT_APPLIED, "MOVED", "NOSPACE", "LOADING"})
+
+
+def unreachable_error(node: int) -> str:
+    """The error of a request that was never sent to this node. Errors travel as text, and no node says this of
+    itself, so a caller may compare an error with that of its target."""
+    return f"TRYAGAIN node {node} cannot be reached: try again in a moment"
 
 
 class NodeError(Exception):

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from nodedb_node.errors import UNREACHED
+from nodedb_node.errors import unreachable_error
 from workers import resp
 from workers.engines.sql.wire import PauseTransactions
 from workers.frontend.relay import RequestRelay
@@ -32,24 +32,36 @@ class Node:
 
     async def ask(self, node, worker, type_, body, deadline_ms):
         if not self.reaches(node):
-            raise resp.ReplyError(f"TRYAGAIN node {node} {UNREACHED}")
+            raise resp.ReplyError(unreachable_error(node))
         reply = asyncio.get_running_loop().create_future()
         self.network[node].relay.on_remote_request(Mock(body=body), reply.set_result)
         return await reply
 
 
-@pytest.mark.parametrize("cut_from", [(), (1,), (1, 2), (1, 2, 3)])
-def test_a_request_arrives_once_unless_no_node_reaches_its_target(cut_from):
+def network_without_links_to_node_4(cut_from):
     network = {}
     network |= {number: Node(number, network, [{4, other} for other in cut_from]) for number in NODES}
+    return network
 
-    async def request():
-        reply, admin = asyncio.get_running_loop().create_future(), network[1].sessions.local_admin
-        admin.engine.answer_deferred = lambda _, answer: reply.set_result(answer)
-        admin.defer(PauseTransactions(1, 1, Share(4, 0, b"")), 0)
-        return await asyncio.wait_for(reply, 10)
 
+async def request_from_1_to_4(network):
+    reply, admin = asyncio.get_running_loop().create_future(), network[1].sessions.local_admin
+    admin.engine.answer_deferred = lambda _, answer: reply.set_result(answer)
+    admin.defer(PauseTransactions(1, 1, Share(4, 0, b"")), 0)
+    return await asyncio.wait_for(reply, 10)
+
+
+@pytest.mark.parametrize("cut_from", [(), (1,), (1, 2), (1, 2, 3)])
+def test_a_request_arrives_once_unless_no_node_reaches_its_target(cut_from):
+    network = network_without_links_to_node_4(cut_from)
     is_down = len(cut_from) == 3
-    wanted = resp.error(f"TRYAGAIN node 4 {UNREACHED}") if is_down else resp.bulk(msgspec.msgpack.encode(4))
-    assert asyncio.run(request()) == wanted
+    wanted = resp.error(unreachable_error(4)) if is_down else resp.bulk(msgspec.msgpack.encode(4))
+    assert asyncio.run(request_from_1_to_4(network)) == wanted
     assert [network[number].router.answer.await_count for number in NODES] == [0, 0, 0, not is_down]
+
+
+def test_a_request_is_not_sent_again_if_its_target_cannot_reach_another_node():
+    network = network_without_links_to_node_4([1])
+    network[4].router.answer.side_effect = resp.ReplyError(unreachable_error(1))
+    assert asyncio.run(request_from_1_to_4(network)) == resp.error(unreachable_error(1))
+    assert network[4].router.answer.await_count == 1

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgspec
 
-from nodedb_node.errors import UNREACHED, Kind
+from nodedb_node.errors import Kind, unreachable_error
 from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import documents
 from nodedb_node.native.engine import Engine
@@ -116,7 +116,7 @@ class RequestRelay:
             try:
                 return await self._forward_to_worker(*relay, request)
             except resp.ReplyError as error:
-                if UNREACHED not in str(error):
+                if str(error) != unreachable_error(request.share.node):
                     raise
         return await self._forward_to_worker(*target, request)
 
@@ -124,7 +124,7 @@ class RequestRelay:
         """Forwards a request to a worker of another node, and returns its reply. Raises ReplyError."""
         remote = self._host.remote_workers()
         if remote is None:
-            raise resp.ReplyError(f"TRYAGAIN node {node} {UNREACHED} yet: try again in a moment")
+            raise resp.ReplyError(unreachable_error(node))
         from nodedb_node.rpc.messages import Type  # imported late: a single node never needs it
 
         deadline_ms = self._host.engine.timeouts.command_ms

@@ -18,7 +18,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.clocks.cluster import LATE_MS
-from nodedb_node.errors import UNREACHED
+from nodedb_node.errors import unreachable_error
 from nodedb_node.ids import CONTROL, GroupId, NodeId, NodeNumber, Process
 from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import Cluster, Node, lane_number, node_of, worker_number_of_lane
@@ -329,7 +329,7 @@ class MemberLanes:
         """Sends a request to a worker of another node and returns its reply. Raises ReplyError."""
         member = lane_number(node, worker)
         if self._transport is None or member not in self._up:
-            raise resp.ReplyError(f"TRYAGAIN node {node} {UNREACHED}: try again in a moment")
+            raise resp.ReplyError(unreachable_error(node))
         done: asyncio.Future[Answer | AnyStatus] = self._loop.create_future()
 
         def on_call_finished(end: Answer | AnyStatus) -> None:

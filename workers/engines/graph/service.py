@@ -17,7 +17,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from nodedb_node.errors import UNREACHED, Kind
+from nodedb_node.errors import Kind, unreachable_error
 from nodedb_node.host import extras
 from nodedb_node.membership import levels
 from nodedb_node.partition import worker_of_vshard
@@ -214,7 +214,7 @@ class GraphService:
             phase = Phase.RUN
             pieces = [await ask(phase, request[last:])]
         except resp.ReplyError as error:
-            if phase is Phase.UPLOAD or UNREACHED in str(error):
+            if phase is Phase.UPLOAD or str(error) == unreachable_error(node):
                 raise UnavailableError(str(error)) from None
             raise
         while not pieces[-1].last:
