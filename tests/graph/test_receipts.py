@@ -2,12 +2,13 @@
 
 import asyncio
 import itertools
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from tests.graph.memory import Process, Work
 from workers import resp
-from workers.engines.graph import forwarding, replies, wire
+from workers.engines.graph import forwarding, replies, service, wire
 from workers.engines.graph.model import CONTENDED, UNKNOWN_OUTCOME, GraphError
 from workers.engines.graph.storage import commits, receipts, writer
 from workers.engines.graph.storage.lifetime import delete_graph
@@ -73,6 +74,16 @@ def test_a_write_that_loses_every_conflict_returns_to_its_worker_unapplied():
     outcomes = process.writer.run(process.name, [movable, movable, Create(None)])
     assert [replies.error(str(one)) for one in outcomes] == [resp.error(CONTENDED)] * 2
     assert count_nodes(process) == 1 + writer.CONFLICTS_MAX
+
+
+def test_a_write_that_is_routed_again_keeps_its_timeout(monkeypatch):
+    link = Mock(call=AsyncMock(side_effect=[None, resp.error(CONTENDED), resp.error(CONTENDED), REPLY]))
+    monkeypatch.setattr(service, "OnDemandSidecar", lambda *_: Mock(ensure_started=AsyncMock(return_value=link)))
+    host = Mock(boot=Mock(worker=0, workers=1, cluster=None), loop=Mock(time=itertools.count(0, 0.6).__next__))
+    host.page.routes = lambda: [Mock(serving=False)] * 1024
+    query = wire.RunQuery(b"g", b"CREATE ()", wire.Mode.QUERY, False, 2, 1000)
+    assert asyncio.run(service.GraphService(host, Mock(), lambda: 0).run(query, True)) == REPLY
+    assert [call.args[0].work.timeout_ms for call in link.call.await_args_list[1:]] == [1000, 400, 1]
 
 
 def test_a_write_cannot_outlast_its_receipt():

@@ -122,8 +122,12 @@ class GraphService:
         if may_write and isinstance(work, wire.Write) and self._host.boot.others:
             # The leader's process wins every conflict with a distant one, so a write follows a new leader.
             for _ in range(MOVES_MAX):
+                began_s = self._host.loop.time()
                 if (reply := await self._run_at_home(work, wire.MovableWrite(work))) != _CONTENDED:
                     return reply
+                if isinstance(work, wire.RunQuery) and work.timeout_ms:
+                    left_ms = work.timeout_ms - round(1000 * (self._host.loop.time() - began_s))
+                    work = msgspec.structs.replace(work, timeout_ms=max(1, left_ms))
         if may_write:
             return await self._run_at_home(work, work)
         return await (self._run_local(work) if self._process.starts else self._read_at_home(work))
