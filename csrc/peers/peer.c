@@ -122,7 +122,8 @@ void peers_report_progress(nd_engine *e)
 
 /* ---- clients of a peer ---- */
 
-/* Returns the state of a peer's connection, or NULL for an internal call or a connection that has closed. */
+/* Returns the state of a peer's connection, or NULL for an internal call or a connection that has closed. Call it
+ * only for what the peer's present process has sent: the generations of two processes' connections have no order. */
 static origin *peer_client_state(nd_engine *e, uint32_t worker, uint32_t conn_idx, uint32_t gen)
 {
     backpressure *r = &e->backpressure[worker];
@@ -253,7 +254,7 @@ static enum reply_room check_reply_room(const nd_engine *e, const origin *from, 
 
 void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
 {
-    origin *from = peer_client_state(e, to->src - 1u, to->conn, to->gen);
+    origin *from = find_client_origin(e, to);
     if (!from) {
         queue_reply(e, to, ROOM_UNCHECKED, bytes_, n);
         return;

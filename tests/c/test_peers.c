@@ -193,6 +193,38 @@ static void death_answers_what_is_in_flight(void)
     end_both(ws);
 }
 
+static void restart_worker_0(worker *ws)
+{
+    worker_end(&ws[0]);
+    kit_died(&the_kit, 1);
+    nd_shm_proc_started(the_kit.shm, 1, 1);
+    worker_start(&ws[0], 0, 2);
+    turn(&ws[1], 1); /* takes notice */
+}
+
+/* A write is answered after its client's worker has restarted. A new connection then gets that client's index. */
+static void a_late_reply_does_not_disturb_the_order_of_a_new_connection(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    client c = connect_to(&ws[0]);
+    ws[1].stopped = true;
+    say(&c, "set", key_of(1, 1), "a", 1);
+    listen_only(&ws[0], &c);
+    turn(&ws[1], 0);
+    restart_worker_0(ws);
+    client_end(&c);
+    ws[1].stopped = false;
+    turn(&ws[1], 0);
+    c = connect_to(&ws[0]);
+    say(&c, "append", key_of(1, 1), "b", 1);
+    say(&c, "get", key_of(1, 1), NULL, 0);
+    serve(ws, &c, 1, 2);
+    ND_ASSERT(c.in_len == 12 && memcmp(c.in, ":2\r\n$2\r\nab\r\n", 12) == 0);
+    client_end(&c);
+    end_both(ws);
+}
+
 /* The answer to a call of a former life does not answer this life's call of the same number. */
 static void a_former_lifes_call(void)
 {
@@ -203,11 +235,7 @@ static void a_former_lifes_call(void)
     ND_ASSERT(nd_engine_call(ws[0].engine, 5, 1, 512, &flush_name, 1, 2, now_us) == 0);
     flush(&ws[0]);
     turn(&ws[1], 0); /* gathered, not committed */
-    worker_end(&ws[0]);
-    kit_died(&the_kit, 1);
-    nd_shm_proc_started(the_kit.shm, 1, 1);
-    worker_start(&ws[0], 0, 2);
-    turn(&ws[1], 1); /* takes notice */
+    restart_worker_0(ws);
     ND_ASSERT(nd_engine_call(ws[0].engine, 5, 1, 512, &dbsize_name, 1, 2, now_us) == 0);
     flush(&ws[0]);
     commit(&ws[1]);
@@ -236,5 +264,6 @@ int main(void)
     one_reply_larger_than_the_queue();
     death_answers_what_is_in_flight();
     a_former_lifes_call();
+    a_late_reply_does_not_disturb_the_order_of_a_new_connection();
     return 0;
 }
