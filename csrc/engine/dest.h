@@ -43,6 +43,7 @@ typedef struct origin {
     uint32_t gen;
     uint32_t pending;    /* writes not yet applied */
     uint32_t waiting;    /* a peer's commands that wait for room */
+    bool is_overtaken;   /* a later command was queued for another leader while a write was pending */
     uint64_t vshards;    /* bitmap of the pending writes' vShards, modulo 64; cleared when `pending` reaches 0 */
     uint64_t promised;   /* upper bound on the pending commands' reply bytes (window.c); cleared with `vshards` */
     uint32_t largest;    /* bytes of the largest pending write; cleared with `vshards` */
@@ -55,4 +56,10 @@ typedef struct origin {
     fetch_progress fetch; /* disk fetch for its next command, which blocks all later ones */
     enum reply_room room; /* for its next command, likewise */
 } origin;
+
+/* `from` may be NULL. The answer may be a false yes. */
+static inline bool has_pending_write(const origin *from, uint32_t vshard)
+{
+    return from && from->pending && (from->vshards >> (vshard & 63) & 1);
+}
 #endif

@@ -66,7 +66,8 @@ void retry_overwritten_batch(nd_engine *e, batch *b)
         const op *o = &b->ops[k];
         release_pending_op(e, o);
         const vshard_request req = batch_request_of(e, b, o);
-        if (progress_is_overdue(e, &o->to, b->start_ms))
+        const origin *from = find_client_origin(e, &o->to);
+        if (progress_is_overdue(e, &o->to, b->start_ms) || (from && from->is_overtaken))
             deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
         else
             forward_to_new_leader(e, &e->groups[b->group], &req);

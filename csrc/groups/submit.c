@@ -131,7 +131,7 @@ void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
     }
     e->m->commands_read++;
     count_group_command(e, req->vshard);
-    if (from && from->pending && (from->vshards >> (req->vshard & 63) & 1)) {
+    if (has_pending_write(from, req->vshard)) {
         group *g = vshard_group(e, req->vshard);
         if (g->open || g->sealed || g->flying) {
             window_reserve_for_command(e, req->row, req->vshard, req->argv, req->argc, from);
@@ -139,6 +139,10 @@ void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
             return;
         }
     }
+    /* Only the queue's first command gets here while others wait, and the lease held when it left the queue. No row has
+     * changed since. If a second check failed, it would be queued again, behind its client's later writes. */
+    if (shared && shared->away.first)
+        shared = NULL;
     if (__builtin_expect(req->row == e->vsim_row, 0) && vector_sets_query(e, shared, req, read_ms(e)))
         return;
     nd_reply *r = &e->reply;

@@ -251,6 +251,7 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
     e->gathered_bytes += size + grows;
     e->pending++;
     if (from) {
+        from->is_overtaken &= from->pending > 0;
         from->pending++;
         from->vshards |= 1ull << (req->vshard & 63);
         from->largest = size > from->largest ? (uint32_t)size : from->largest;

@@ -397,6 +397,9 @@ void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
     forward_cmd *k = forward_queue_copy(e, req);
     if (!k)
         return;
+    origin *from = is_guest(k) ? NULL : find_client_origin(e, req->to);
+    if (has_pending_write(from, req->vshard))
+        from->is_overtaken = true;
     forward_queue_append(&g->away, k);
     if (!g->away.unsent)
         g->away.unsent = k;
