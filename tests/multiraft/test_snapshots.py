@@ -134,6 +134,20 @@ def test_a_member_left_behind_gets_the_rows_and_goes_on_with_the_log(cluster: St
     cluster.until(lambda: behind.committed[GROUP] == last)
 
 
+@pytest.mark.parametrize("another_lags", [False, True])
+def test_the_leader_keeps_an_installed_snapshot_only_for_another_member(cluster: Stored, another_lags: bool) -> None:
+    leader, behind, _ = leave_behind(cluster)
+    cluster.heal()
+    cluster.until(lambda: any(isinstance(message, Chunk) for message in cluster.moved))
+    if another_lags:
+        third = next(node for node in cluster.processes if node not in (leader.node, behind.node))
+        cluster.isolate(third)
+        leader.multi.raft(GROUP).peers[third].match = 0
+    cluster.until(lambda: any(isinstance(message, Done) for message in cluster.moved))
+    cluster.run(100_000)
+    assert any((cluster.path / f"files-{leader.node}").iterdir()) == another_lags
+
+
 def test_a_member_that_restarts_half_way_goes_on_where_it_was(cluster: Stored) -> None:
     _, behind, index = leave_behind(cluster)
     cluster.heal()

@@ -28,7 +28,7 @@ class SnapshotLimits(NamedTuple):
     quarantine_us: int = 60 * SECOND_US
     quarantine_rows_max: int = 256
     retry_us: int = SECOND_US
-    kept_us: int = 30 * SECOND_US  # an unused snapshot file is kept this long, in case another member needs it
+    kept_us: int = 30 * SECOND_US  # an unused snapshot file is kept this long, if a member may still need it
 
     @property
     def patience_us(self) -> int:

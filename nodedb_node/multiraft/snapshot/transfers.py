@@ -437,9 +437,12 @@ class TransferManager:
         return work, late
 
     def _on_transfer_finished(self, now_us: Micros, row: TransferFinished) -> None:
-        if row.reason is None:
-            return  # success, which the follower reports to the leader in a Raft message of its own
         group, peer = GroupId(row.manifest.group), NodeNumber(row.peer)
+        if row.reason is None:  # success, which the follower reports to the leader in a Raft message of its own
+            if group in self._idle and not self._has_other_lagging_member(self._rafts[group], peer):
+                self._retire_snapshot(group)  # a file that is deleted soon is never written to the disk
+                self._release_unused_snapshots(now_us)
+            return
         mark("multi-transfer-ended-without-install")
         if row.retry_us:
             self._not_before[group, peer] = now_us + min(row.retry_us, self.limits.quarantine_us)
@@ -448,6 +451,10 @@ class TransferManager:
         if progress is not None and progress.offer is not None and progress.offer.transfer == row.transfer:
             assert raft is not None
             self._report_failure_to_raft(now_us, raft, peer)
+
+    def _has_other_lagging_member(self, raft: Raft, peer: NodeNumber) -> bool:
+        served = self._member(raft.group, peer)
+        return any(one.match < raft.log.mark_index for member, one in raft.peers.items() if member != served)
 
     def _install(self, now_us: Micros, manifest: Manifest) -> None:
         group = GroupId(manifest.group)
