@@ -304,6 +304,7 @@ def volume(
 @click.option("--part", "parts", multiple=True, type=click.Choice(aged_run.PARTS), help="Repeat; default: all.")
 @click.option("--keys", default=4_000_000, show_default=True, type=click.IntRange(1000))
 @click.option("--seconds", default=300.0, show_default=True, type=click.FloatRange(1), help="Of writes, at least.")
+@click.option("--slowdown", default=1, type=click.IntRange(1), help="Runs the volume so many times slower.")
 def aged(
     base: Path,
     json_path: Path | None,
@@ -315,6 +316,7 @@ def aged(
     parts: tuple[str, ...],
     keys: int,
     seconds: float,
+    slowdown: int,
 ) -> None:
     """Measures sustained writes, a reboot and cold reads of an aged store on a cloud volume. Needs root."""
     if unavailable():
@@ -324,7 +326,7 @@ def aged(
         raise click.UsageError(f"no server has {only!r} in its name")
     found: dict[str, aged_run.Figures] = {}
     for server in servers:
-        for figures in aged_run.measure(server, parts or aged_run.PARTS, keys, seconds):
+        for figures in aged_run.measure(server, parts or aged_run.PARTS, keys, seconds, slowdown):
             found.setdefault(server.name, {}).update(figures)
             click.echo("\n".join(f"{server.name}: {name}: {value:,.2f}" for name, value in figures.items()), err=True)
     console.print(aged_run.results_table(found))

@@ -1,6 +1,7 @@
 """A full store with scattered pages on an imitated cloud volume, beside Redis, PostgreSQL and Kvrocks. Does I/O.
 
-The volume runs at its real speed, so the rates need idle cores.
+At the volume's real speed, the rates need idle cores. In slow motion, the volume is the limit even where many processes
+share few cores, and the figures are scaled back. Timers do not slow down, so their waits then count too little.
 """
 
 from __future__ import annotations
@@ -45,8 +46,9 @@ class AgedStore:
     parts: Sequence[str] = ("writes", "beyond-memory")
     row_files = ""  # a pattern for the files that hold rows
 
-    def __init__(self, server: Server, volume: LimitedVolume, keys: int, seconds: float) -> None:
-        self._server, self._volume, self._keys, self._seconds = server, volume, keys, seconds
+    def __init__(self, server: Server, volume: LimitedVolume, keys: int, seconds: float, slowdown: int) -> None:
+        self._server, self._volume, self._keys, self._seconds = server, volume, keys, seconds * slowdown
+        self._slowdown, self._limits = slowdown, CLOUD.slowed(slowdown)
         self._environment = server.environment
         self._each_second = list[IntervalCounts]()  # of the last load
 
@@ -60,15 +62,17 @@ class AgedStore:
         return True
 
     def writes(self) -> Figures:
-        self._volume.limit(CLOUD)
+        self._volume.limit(self._limits)
         before = self._volume.traffic()
         count, rate = self._send("set", self._seconds, self._writes_are_sustained)
         written = self._volume.traffic().since(before).written_bytes
-        figures = {"SETs a second": rate, "bytes written per SET": written / count}
-        windows = [self._each_second[at : at + WINDOW_S] for at in range(len(self._each_second) - WINDOW_S + 1)]
+        figures = {"SETs a second": rate * self._slowdown, "bytes written per SET": written / count}
+        length = WINDOW_S * self._slowdown
+        windows = [self._each_second[at : at + length] for at in range(len(self._each_second) - length + 1)]
         if windows:
-            p99s = [quantile_ms(sum_histograms([one.latency for one in window]), 0.99) for window in windows]
-            rates = [statistics.mean(one.counts.done for one in window) for window in windows]
+            histograms = (sum_histograms([one.latency for one in window]) for window in windows)
+            p99s = [quantile_ms(histogram, 0.99) / self._slowdown for histogram in histograms]
+            rates = [sum(one.counts.done for one in window) / WINDOW_S for window in windows]
             figures[f"SETs a second, in the worst {WINDOW_S} s"] = min(rates)
             figures |= {"p99, ms": statistics.median(p99s), f"p99 in the worst {WINDOW_S} s, ms": max(p99s)}
         return figures
@@ -76,21 +80,21 @@ class AgedStore:
     def reboot(self) -> Figures:
         began_s = self._start_cold({})
         wait_for(lambda: self._get(0.5)[1] < WARM_SHARE, "a warm cache", WAIT_S)
-        return {"from a kill to warm reads, s": time.monotonic() - began_s}
+        return {"from a kill to warm reads, s": self._seconds_since(began_s)}
 
     def beyond_memory(self) -> Figures:
         """The memory shrinks instead of the data growing. The first SETs fill it with changes, and do not count."""
         self._restart({})
         self._start_cold(self._memory_settings(max(MIB, self._keys * ROW_BYTES // DATA_PER_MEMORY)))
-        server, seconds = self._server, min(self._seconds, COLD_WRITES_S)
+        server, seconds = self._server, min(self._seconds, COLD_WRITES_S * self._slowdown)
         pids = server.worker_pids() if isinstance(server, NodeServer) else []
         with page_cache.kept_cold(lambda: server.directory.glob(self.row_files), pids):
             self._get(seconds / 10)
             get_rate, reads = self._get(seconds / 5)
             self._send("set", seconds)
             return {
-                "beyond memory: SETs a second": self._send("set", seconds)[1],
-                "beyond memory: GETs a second": get_rate,
+                "beyond memory: SETs a second": self._send("set", seconds)[1] * self._slowdown,
+                "beyond memory: GETs a second": get_rate * self._slowdown,
                 "beyond memory: disk requests per GET": reads,
             }
 
@@ -111,6 +115,9 @@ class AgedStore:
         del self._each_second[int(result.seconds) :]
         return result.counts[0].done, result.counts[0].done / result.seconds
 
+    def _seconds_since(self, began_s: float) -> float:
+        return (time.monotonic() - began_s) / self._slowdown
+
     def _get(self, seconds: float) -> tuple[float, float]:
         """Returns the rate of GETs, and the disk reads for each."""
         before = self._volume.traffic()
@@ -129,7 +136,7 @@ class AgedStore:
         self._volume.limit(UNLIMITED)
         wait_for(lambda: not any(read_text(f"/proc/{pid}/maps") for pid in pids), "the processes' end", WAIT_S)
         page_cache.drop_directory(self._server.directory)
-        self._volume.limit(CLOUD)
+        self._volume.limit(self._limits)
         began_s = time.monotonic()
         self._start(settings)
         return began_s
@@ -222,7 +229,7 @@ class AgedNode(AgedStore):
             raise Failed(f"SCAN has found {keys} keys")
         figures = {"cold SCAN, MB of data a second": self._data_rate_since(began_s)}
         self._start_cold(NO_PRELOAD)
-        return figures | {"cold backup, MB/s": small_keys.back_up(self._data_dir())}
+        return figures | {"cold backup, MB/s": small_keys.back_up(self._data_dir()) * self._slowdown}
 
     def replica(self) -> Figures:
         """A second node joins, on a volume of its own. It stays a member, so this part comes last."""
@@ -233,13 +240,12 @@ class AgedNode(AgedStore):
         replica = NodeServer("replica", path, workers=workers, options=options, environment=self._environment)
         replica.peer_port = free_ports(1 + workers)
         with _volume_of(replica) as volume:
-            volume.limit(CLOUD)
+            volume.limit(self._limits)
             began_s = time.monotonic()
             replica.start()
-            wait_for(lambda: "process=supervisor msg=ready" in replica.log.read_text(), "the new node", WAIT_S)
-            while scrape(replica.http_port).total("store_rows") < self._keys:
-                assert time.monotonic() < began_s + WAIT_S, "the replica is not filled"
-                time.sleep(0.5)
+            # Polling the metrics from the start would take a seventh of a core from the nodes.
+            wait_for(lambda: _have_replicas_caught_up(replica.log.read_text()), "the snapshots", WAIT_S)
+            wait_for(lambda: scrape(replica.http_port).total("store_rows") >= self._keys, "all rows", WAIT_S)
             return {"filling a replica, MB of data a second": self._data_rate_since(began_s)}
 
     def _memory_settings(self, size: int) -> Settings:
@@ -247,7 +253,7 @@ class AgedNode(AgedStore):
         return NO_PRELOAD | {f"NODEDB_STORE_{name}_BYTES_MAX": str(each // share) for name, share in shares.items()}
 
     def _data_rate_since(self, began_s: float) -> float:
-        return self._keys * ROW_BYTES / (time.monotonic() - began_s) / 1e6
+        return self._keys * ROW_BYTES / self._seconds_since(began_s) / 1e6
 
     def _data_dir(self) -> Path:
         return next(self._server.directory.rglob("node.json")).parent
@@ -267,6 +273,10 @@ class AgedNode(AgedStore):
 
 
 STORES = {RedisServer: AgedRedis, KvrocksServer: AgedKvrocks, PostgresServer: AgedPostgres, NodeServer: AgedNode}
+
+
+def _have_replicas_caught_up(log: str) -> bool:
+    return 0 < log.count("group has a new replica here") <= log.count("replica caught up")
 
 
 @contextmanager
@@ -292,14 +302,14 @@ def list_servers(
     return servers
 
 
-def measure(server: Server, parts: Sequence[str], keys: int, seconds: float) -> Iterator[Figures]:
+def measure(server: Server, parts: Sequence[str], keys: int, seconds: float, slowdown: int) -> Iterator[Figures]:
     """Fills the server on a new volume, and yields the figures of each part that applies to it."""
     kind = STORES[type(server)]
     if not (parts := [part for part in kind.parts if part in parts]):
         return
     server.directory.parent.chmod(0o755)  # PostgreSQL runs as another user
     with _volume_of(server) as volume:
-        store = kind(server, volume, keys, seconds)
+        store = kind(server, volume, keys, seconds, slowdown)
         store.fill()
         for part in parts:
             yield getattr(store, part.replace("-", "_"))()
