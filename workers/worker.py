@@ -498,6 +498,8 @@ class Worker:
             self.schedule_turn()
         self.log.filling = self.engines.state is EngineState.FILLING or self.access.find_user(DEFAULT) is None
         self.log.cold, self.log.slow = self.engines.state > EngineState.FILLING, self.link.is_slow
+        if self.boot.worker == 0 and self.link.members is not None:
+            self.log.lacks_worker = self.shm.is_other_worker_away(0, self.boot.workers, now)
         self._memory_limits.update()
         self.metrics.store_limit_bytes = self._memory_limits.rows_limit
         self.sessions.timer.tick()

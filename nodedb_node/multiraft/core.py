@@ -471,10 +471,10 @@ class MultiRaft:
                 row = (self.node, self.config.generation, lane.generation, 0, 0, False, self.clock.own_time_ms(now_us))
                 self._queue_ack(now_us, peer, LaneAck(*row))
 
-    def hand_over(self, now_us: Micros) -> None:
-        """Transfers each leadership to the most up-to-date voter that is connected and willing to lead."""
+    def hand_over(self, now_us: Micros, only: int | None = None) -> None:
+        """Transfers each leadership, or one group's, to the most up-to-date voter that is connected and willing."""
         for group, raft in self._rafts.peek_all():
-            if raft.role is not Role.LEADER:
+            if raft.role is not Role.LEADER or only not in (None, group):
                 continue
             raft = self._rafts[group]
             willing = self._up.keys() - self.declining

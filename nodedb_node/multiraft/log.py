@@ -19,6 +19,7 @@ from nodedb_node import log
 from nodedb_node._native import ffi
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.multiraft import wal_records
 from nodedb_node.multiraft.alone import SingleMemberGroups
 from nodedb_node.multiraft.appends import AppendQueue
@@ -96,6 +97,8 @@ class RaftLog:
         self.filling = False  # search indexes or SQL tables are being built, so this process asks not to lead
         self.cold = False  # its indexes or tables cannot answer, so this process hands over what it leads
         self.slow = False  # the node is much slower than its peers, so this process hands over what it leads
+        # Another worker of the node is away. A coordinator needs all to reach its participants, so group 0 moves.
+        self.lacks_worker = False
         self._snapshot_disk = disk = parts.snapshots
         self._executor = None if disk is None else SnapshotExecutor(disk, parts.multi.transfers)
         self._older = DiskEntryReader(
@@ -559,9 +562,9 @@ class RaftLog:
             gives = self.shared and (self._leaving or self.slow or self.cold or self.nospace() or self.clock.is_wrong)
             # A new leader serves no client until it has applied everything, so refuse to lead while behind.
             is_damaged = bool(self.replicas.in_states(*HANDS_OVER))
-            self._multi.declines = gives or self._older.is_behind or self.filling or is_damaged
-            if gives:
-                self._multi.hand_over(now_us)
+            self._multi.declines = gives or self._older.is_behind or self.filling or is_damaged or self.lacks_worker
+            if gives or self.lacks_worker:
+                self._multi.hand_over(now_us, only=None if gives else SEQUENCER)
             self._exchange.service.mark_all_stale()
             self._process_raft_output(now_us, None)
             if not self.busy:

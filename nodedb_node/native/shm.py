@@ -40,6 +40,7 @@ NONE = lib.ND_PROC_NONE
 STARTING = lib.ND_PROC_STARTING
 READY = lib.ND_PROC_READY
 DOWN = lib.ND_PROC_DOWN
+SILENT_US = 1_000_000  # an idle worker's heartbeat comes four times in this time
 
 
 class ProcessInfo(NamedTuple):
@@ -93,6 +94,14 @@ class SharedMemory:
         row = ffi.new("nd_proc_info *")
         lib.nd_shm_proc_get(self.handle, process, row)
         return ProcessInfo(row.generation, row.pid, row.state, tuple(row.ports))
+
+    def is_other_worker_away(self, own: int, workers: int, now_us: int) -> bool:
+        """Whether any worker but `own` is dead, starting or silent."""
+        return any(
+            self.info(worker + 1).state != READY or self.metrics(worker + 1).heartbeat_us + SILENT_US < now_us
+            for worker in range(workers)
+            if worker != own
+        )
 
     def started(self, process: int, pid: int) -> None:
         lib.nd_shm_proc_started(self.handle, process, pid)

@@ -19,6 +19,8 @@ from tests.process.loopfs import MIB, LoopFilesystem, unavailable
 from tests.process.node import wait_for
 from tests.seeds import run_seed
 from tools.support.cluster import ROOT, run_verb
+from tools.support.node import alive
+from tools.support.wire import Connection
 
 MASTERS = RedisCluster.PRIMARIES
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
@@ -86,6 +88,22 @@ def test_a_cluster_client_keeps_its_keys_through_the_loss_of_a_node(tmp_path: Pa
             with redis.Redis(port=cluster.port(left)) as plain:
                 assert plain.flushall() and plain.dbsize() == 0
             assert one.dbsize(target_nodes=MASTERS) == 0
+
+
+# Proves: R35
+def test_transactions_go_on_while_the_coordinators_node_lacks_a_worker(tmp_path: Path) -> None:
+    with three_nodes(tmp_path, workers=2) as cluster:
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
+        node = cluster.places(cluster.document(1))[cluster.overview(1).groups[0].leader]
+        pid = next(row.pid for row in cluster.document(node).processes if row.name == "worker-1")
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            with Connection(cluster.port(node % 3 + 1), 120) as link:
+                assert link.call("MSET", *(word for n in range(50) for word in (f"key{n}", n))) == b"OK"
+            assert alive(pid), "the transaction has waited until the worker was replaced"
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
 
 
 def test_a_node_says_whom_it_lacks_and_all_find_each_other_at_other_places(tmp_path: Path) -> None:

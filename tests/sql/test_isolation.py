@@ -2,12 +2,14 @@
 
 import asyncio
 from contextlib import nullcontext, suppress
+from functools import partial
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import msgspec
 import pytest
 
 from nodedb_node.clocks.system import now_us
+from nodedb_node.native import shm
 from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.sql import service as service_module
 from workers.engines.sql.run import isolation
@@ -162,12 +164,14 @@ def test_a_query_that_is_passed_on_ends_at_most_one_process(monkeypatch, error, 
     assert ask.await_count == nodes_asked
 
 
-@pytest.mark.parametrize("silent_us", [0, 5_000_000])
-def test_a_node_whose_other_worker_is_silent_refuses_a_query_that_is_passed_on(silent_us) -> None:
+@pytest.mark.parametrize(("state", "silent_us"), [(shm.READY, 0), (shm.READY, 5_000_000), (shm.STARTING, 0)])
+def test_a_node_whose_other_worker_is_silent_refuses_a_query_that_is_passed_on(state, silent_us) -> None:
     host = MagicMock(boot=MagicMock(workers=2, worker=1))
     host.engine.timeouts = derive_timeouts(4_000)
     host.shm.metrics = lambda _: Mock(heartbeat_us=now_us() - silent_us)
+    host.shm.info = lambda _: Mock(state=state)
+    host.shm.is_other_worker_away = partial(shm.SharedMemory.is_other_worker_away, host.shm)
     service = SqlService(host, Mock(), Mock())
     service.sidecar = Mock(ensure_started=AsyncMock(return_value=Mock(call=AsyncMock(return_value=b"rows"))))
-    with pytest.raises(ReplyError, match="restarting") if silent_us else nullcontext():
+    with pytest.raises(ReplyError, match="restarting") if silent_us or state != shm.READY else nullcontext():
         assert asyncio.run(service.answer(AnswerQuery(Mock(), SHARES[0]))) == b"rows"

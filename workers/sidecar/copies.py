@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
 
 from nodedb_node.config import ENTRY_BYTES_MAX
 from nodedb_node.host.boot import BootParams
 from nodedb_node.membership.levels import SEARCH_REPLICAS
+from nodedb_node.native.shm import SharedMemory
 from workers.sidecar.link import Refused
 from workers.sidecar.router import ClusterClient
 from workers.sidecar.wire import Share
 
 OTHER_NODES_MAX = 2  # how many are tried in one round
 QUERY_BYTES_MAX = ENTRY_BYTES_MAX // 2
-SILENT_US = 1_000_000  # an idle worker's heartbeat comes four times in this time
 WORKER_SILENT = "TRYAGAIN a worker of this node is restarting or busy: try again in a moment"
 TOO_LARGE = "TRYAGAIN this node's copy cannot answer, and the reply is too large to pass on: use another node"
 
@@ -35,11 +33,10 @@ def other_nodes(boot: BootParams, peers: ClusterClient, turn: int) -> list[Share
     return [Share(node, workers.get(node, 0), b"") for node in nodes[:OTHER_NODES_MAX]]
 
 
-def require_live_workers(boot: BootParams, metrics_of_process: Callable[[int], Any], now_us: int) -> None:
+def require_live_workers(boot: BootParams, shm: SharedMemory, now_us: int) -> None:
     """Refuses a query that was passed on while another worker of this node is silent. The query would wait for that
     worker until its deadline, and its sender could then try no other node."""
-    others = (worker for worker in range(boot.workers) if worker != boot.worker)
-    if any(metrics_of_process(worker + 1).heartbeat_us + SILENT_US < now_us for worker in others):
+    if shm.is_other_worker_away(boot.worker, boot.workers, now_us):
         raise Refused(WORKER_SILENT)
 
 

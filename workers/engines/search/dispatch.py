@@ -77,7 +77,7 @@ class QueryDispatcher:
 
     async def answer(self, asked: RunQuery) -> bytes:
         """Runs a command that another node has passed on."""
-        require_live_workers(self._host.boot, self._host.shm.metrics, now_us())
+        require_live_workers(self._host.boot, self._host.shm, now_us())
         run = self._on_replicas if self._replica_shares() else self._on_leaders
         return checked_reply(await run(asked.index, asked.argv, asked.resp))
 

@@ -229,7 +229,7 @@ class SqlService:
     async def answer(self, request: WorkerRequest) -> Any:
         """The reply to another worker's request; raises Refused."""
         if isinstance(request, AnswerQuery):
-            require_live_workers(self._host.boot, self._host.shm.metrics, now_us())
+            require_live_workers(self._host.boot, self._host.shm, now_us())
             return checked_reply(await self._query_unless_stalled(request.command))
         if isinstance(request, CallLockTable):
             return await self.locks.server.handle_request(request.call)
