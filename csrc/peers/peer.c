@@ -40,7 +40,8 @@
 #include "groups/upcalls.h"
 #include "waiting/blocking.h"
 
-#define PEER_MSG_BYTES 49152 /* commands or replies for a peer are cut into messages of about this size */
+#define PEER_MSG_BYTES 49152  /* commands or replies for a peer are cut into messages of about this size */
+#define DIRECT_BYTES_MIN 4096 /* a last argument of this size ends its message */
 #define COMMAND_PREFIX 20
 #define REPLY_PREFIX 17
 #define REPLIES_WAITING_MAX 8388608   /* above this many unsent reply bytes, the peer's commands wait */
@@ -173,6 +174,18 @@ static void push_commands(nd_engine *e, uint32_t worker)
     p->commands.len = 0;
 }
 
+/* Sends the queued commands together with the rest of the last one, which is then copied only once. */
+static bool push_commands_ending_with(nd_engine *e, uint32_t worker, const nd_arg *rest)
+{
+    peer *p = &e->peers[worker];
+    const nd_arg parts[2] = {bytes_view(&p->commands), *rest};
+    if (nd_ringset_push(e->rings, worker + 1, MSG_COMMANDS, p->commands_ms, parts, 2) != 1)
+        return false;
+    p->commands.len = 0;
+    p->has_unpublished = true;
+    return true;
+}
+
 void peer_forward(nd_engine *e, uint32_t worker, const vshard_request *req)
 {
     peer *p = &e->peers[worker];
@@ -181,7 +194,8 @@ void peer_forward(nd_engine *e, uint32_t worker, const vshard_request *req)
         push_commands(e, worker);
     if (!p->commands.len)
         p->commands_ms = (uint32_t)progress_now_ms(e);
-    uint8_t *q = extend_buffer(&p->commands, size);
+    const nd_arg *last = &req->argv[req->argc - 1];
+    uint8_t *q = extend_buffer(&p->commands, size - last->len);
     memcpy(q, &req->to->conn, 4);
     memcpy(q + 4, &req->to->gen, 4);
     memcpy(q + 8, &req->to->seq, 4);
@@ -192,11 +206,10 @@ void peer_forward(nd_engine *e, uint32_t worker, const vshard_request *req)
     memcpy(q + 18, &req->to->stale, 2);
     memcpy(q + COMMAND_PREFIX, &req->argc, 4);
     q += COMMAND_PREFIX + 4;
-    for (uint32_t i = 0; i < req->argc; i++) {
-        memcpy(q, &req->argv[i].len, 4);
-        memcpy(q + 4, req->argv[i].ptr, req->argv[i].len);
-        q += 4 + req->argv[i].len;
-    }
+    args_put(q, req->argv, req->argc - 1);
+    put32(p->commands.p + p->commands.len - 4, last->len);
+    if (last->len < DIRECT_BYTES_MIN || !push_commands_ending_with(e, worker, last))
+        bytes_add(&p->commands, last->ptr, last->len);
     e->m->commands_forwarded++;
 }
 
@@ -279,7 +292,7 @@ static bool can_serve_waiting_command(const nd_engine *e, const peer *p)
 bool peers_have_unsent_commands(const nd_engine *e)
 {
     for (uint32_t w = 0; w < e->cfg.workers; w++)
-        if (e->peers[w].commands.len)
+        if (e->peers[w].commands.len || e->peers[w].has_unpublished)
             return true;
     return false;
 }
@@ -290,6 +303,7 @@ void peers_send(nd_engine *e)
     for (uint32_t w = 0; w < e->cfg.workers; w++) {
         if (w == e->cfg.self)
             continue;
+        e->peers[w].has_unpublished = false;
         push_commands(e, w);
         push_replies(e, w);
         window_send_acknowledgements(e, w);

@@ -10,6 +10,7 @@ struct peer {       /* one for each other worker */
     bytes waiting;  /* the peer's commands that are held back by backpressure, from waiting_at on */
     size_t replies_at, waiting_at;
     uint32_t waiting_n;
+    bool has_unpublished;   /* a command went straight into the ring, and the peer cannot see it yet */
     uint32_t commands_ms;   /* when the first of `commands` was added */
     uint32_t received_ms;   /* the same for the peer's message that is being read */
     uint64_t replied_ms;    /* when replies last went into the ring */
