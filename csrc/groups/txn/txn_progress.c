@@ -17,29 +17,35 @@ enum { HOLDER_IS_SLOW = 's', HOLDER_MOVES = 'm' };
 
 /* ---- at the coordinator ---- */
 
-/* Returns when the transaction last heard from any of its participants in the group. */
-static uint64_t group_heard_ms(const nd_engine *e, const dist_txn *s, uint32_t number)
+/* Returns the earliest time at which the transaction last heard from a group that owes it an answer. */
+static uint64_t slowest_group_heard_ms(const nd_engine *e, const dist_txn *s)
 {
-    uint64_t heard_ms = 0;
-    for (const participant *p = s->parts; p < s->parts + s->n; p++)
-        if (p->heard_ms > heard_ms && group_number_of_vshard(e, p->vshard) == number)
-            heard_ms = p->heard_ms;
-    return heard_ms;
-}
-
-static void update_moved_time(nd_engine *e, dist_txn *s)
-{
-    uint64_t moved_ms = s->heard_ms;
+    const participant *owing = s->parts, *end = s->parts + s->n;
+    while (owing < end && !owing->owed_ms)
+        owing++;
+    if (owing == end)
+        return s->heard_ms;
+    uint64_t by_group[ND_GROUPS_MAX] = {0}, slowest_ms = s->heard_ms;
     group_set checked = {0};
-    for (const participant *p = s->parts; p < s->parts + s->n; p++) {
+    for (const participant *p = s->parts; p < end; p++) {
+        uint64_t *heard_ms = &by_group[group_number_of_vshard(e, p->vshard)];
+        *heard_ms = p->heard_ms > *heard_ms ? p->heard_ms : *heard_ms;
+    }
+    for (const participant *p = owing; p < end; p++) {
         const uint32_t number = group_number_of_vshard(e, p->vshard);
         if (!p->owed_ms || group_set_contains(&checked, number))
             continue;
         group_set_add(&checked, number);
         /* Each attempt brings new answers, which must not hide for ever a lock that never comes. */
-        const uint64_t heard_ms = s->failed_attempts < FAILED_ATTEMPTS_MAX ? group_heard_ms(e, s, number) : p->heard_ms;
-        moved_ms = heard_ms < moved_ms ? heard_ms : moved_ms;
+        const uint64_t heard_ms = s->failed_attempts < FAILED_ATTEMPTS_MAX ? by_group[number] : p->heard_ms;
+        slowest_ms = heard_ms < slowest_ms ? heard_ms : slowest_ms;
     }
+    return slowest_ms;
+}
+
+static void update_moved_time(nd_engine *e, dist_txn *s)
+{
+    const uint64_t moved_ms = slowest_group_heard_ms(e, s);
     if (moved_ms > s->moved_ms)
         s->moved_ms = moved_ms;
     if (s->heard_ms > e->coordinator->queue.moved_ms) /* `stuck` excepts those that need a silent group */
