@@ -93,6 +93,23 @@ static void unrelated_transactions_wait_briefly_to_share_a_batch(void)
     end();
 }
 
+static void a_larger_batch_holds_unrelated_transactions_back_longer(void)
+{
+    start();
+    const nd_sequencer *sequencer = ws[0].engine->coordinator->sequencer;
+    block();
+    for (uint32_t i = 1; i < CLIENTS; i++)
+        SEND(&cs[i], "del %s %s\n", near, far);
+    one_round(ws);
+    const uint64_t before = nd_sequencer_attempt_count(sequencer);
+    now_us += 10000;
+    SEND(&cs[0], "del %s %s\n", near2, far2);
+    ND_ASSERT(nd_sequencer_attempt_count(sequencer) == before);
+    tick();
+    ND_ASSERT(nd_sequencer_attempt_count(sequencer) == before + 1);
+    end();
+}
+
 static void each_member_has_its_own_watches(void)
 {
     const char *watched[] = {"a", "a", "changed", "b", "same", "same"};
@@ -463,6 +480,7 @@ int main(void)
     hot_transactions_share_rounds(ND_LEVEL_BATCHES);
     hot_transactions_share_rounds(ND_LEVEL_BATCHES - 1);
     unrelated_transactions_wait_briefly_to_share_a_batch();
+    a_larger_batch_holds_unrelated_transactions_back_longer();
     each_member_has_its_own_watches();
     moves_take_one_element_each();
     moves_wait_for_writes_that_outdate_their_reads();

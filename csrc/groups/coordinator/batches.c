@@ -17,7 +17,9 @@
 #include "groups/txn/locks.h"
 
 #define MEMBERS_MAX 512
+#define PREFETCH_BYTES_MAX 2048
 #define GATHER_MS 10            /* a batch whose locks take longer no longer holds back unrelated transactions */
+#define GATHER_MEMBERS_PER_MS 4 /* a large batch gets more time, since its locks need more CPU time */
 #define BATCH_BYTES_MAX 1048576 /* a member that is larger forms a batch of its own */
 #define TIME_COMMAND_BYTES 48   /* at least the size of the command that begins a slice, with one member */
 
@@ -253,7 +255,8 @@ static bool is_logging_unconditional_batch(const dist_txn *s)
  * once, each would cost the workers further syncs. In a cluster, a slow node would delay the transactions of others. */
 static bool should_delay_unrelated_commands(const nd_engine *e, const dist_txn *s)
 {
-    return !e->shared_n && is_logging_unconditional_batch(s) && dist_txn_now(e) < s->batch->started_ms + GATHER_MS;
+    const uint64_t until_ms = s->batch->started_ms + GATHER_MS + s->batch->n / GATHER_MEMBERS_PER_MS;
+    return !e->shared_n && is_logging_unconditional_batch(s) && dist_txn_now(e) < until_ms;
 }
 
 /* Returns the link to the first member that is not known to be blocked. */
