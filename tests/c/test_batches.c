@@ -438,6 +438,23 @@ static void writes_of_other_keys_pass_a_lock(const char *holder)
     end();
 }
 
+static void a_lock_request_covers_exactly_its_keys(void)
+{
+    requested_keys requested = {0};
+    lock_keys wanted = {0};
+    uint8_t terms[TERMS_BYTES_MAX];
+    for (uint32_t i = 0; i < 4 * FILTER_BITS; i++) { /* each key comes twice, and may be written the second time */
+        const uint32_t hash = i / 2 * 37;
+        lock_keys decoded = {0};
+        requested_keys_add_hash(&requested, hash, i % 3 == 0);
+        key_filter_add(&wanted.used, hash);
+        key_filter_add(i % 3 == 0 ? &wanted.written : &wanted.used, hash);
+        lock_keys_add_terms(&decoded, &(nd_arg){terms, lock_terms_encode(&requested, 0, &(nd_tx){1, i}, 1, terms)});
+        ND_ASSERT(memcmp(&decoded, &wanted, sizeof wanted) == 0);
+    }
+    free(requested.further);
+}
+
 static void locks_cover_keys_that_are_read_or_watched(void)
 {
     char text[256];
@@ -496,6 +513,7 @@ int main(void)
     the_limit_on_replies_counts_for_each_member();
     reads_of_other_keys_pass_a_lock();
     locks_cover_keys_that_are_read_or_watched();
+    a_lock_request_covers_exactly_its_keys();
     reads_are_validated_by_key();
     return 0;
 }

@@ -150,7 +150,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "shares-omit-read-keys": Mutation(
         "the keys that a share only reads are not locked",
         CONTENTION,
-        ((SHARES, "else\n            lock_keys_add_hash(", "else if (key & SHARE_KEY_WRITTEN) lock_keys_add_hash("),),
+        ((SHARES, "else\n            requested_keys_add", "else if (key & SHARE_KEY_WRITTEN) requested_keys_add"),),
     ),
     "members-change-places": Mutation(
         "the members of a batch are in reverse order in every second slice",
@@ -216,12 +216,12 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "watched-keys-not-locked": Mutation(
         "a write passes the lock of a transaction that watches its key",
         CONTENTION,
-        ((PARTS, "lock_keys_add(&p->keys, &key, false);", ""),),
+        ((PARTS, "requested_keys_add(&p->keys, &key, false);", ""),),
     ),
     "scripts-lock-no-keys": Mutation(
         "a write passes the lock of a script that uses its key",
         CONTENTION,
-        ((SCRIPTS, "lock_keys_add(&p->keys, &c->name, true);", ""),),
+        ((SCRIPTS, "requested_keys_add(&p->keys, &c->name, true);", ""),),
     ),
     "locks-grow": Mutation(
         "a script adds a key to a lock that writes to this key have passed",

@@ -25,6 +25,14 @@
 
 /* ---- members ---- */
 
+static void prefetch_bytes(const void *p, size_t n)
+{
+    for (size_t at = 0; at < n && at < PREFETCH_BYTES_MAX; at += ND_CACHE_LINE)
+        __builtin_prefetch((const char *)p + at);
+}
+
+static void prefetch_member(const batch_member *m) { prefetch_bytes(m, m ? sizeof *m : 0); }
+
 static void free_member(nd_engine *e, batch_member *m)
 {
     e->gathered_bytes -= m->held_bytes;
@@ -282,6 +290,7 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
     size_t total = 0;
     q->last = q->front.last;
     for (batch_member *m; (m = *link);) {
+        prefetch_member(m->next);
         m->finds_keys = m->history && m->history->undeclared && !m->alone && !needs_unresponsive_group(e, m);
         m->mixes = may_join_unrelated_scripts(m);
         if (waits_for_outage(e, &blocked, m) || waits_for_slow_work(e, &slow, m)) {
@@ -331,8 +340,8 @@ static void assign_shares(dist_txn *s, const uint16_t places[ND_VSHARDS], batch_
         share_add_keys_to_lock(h, &s->parts[h->part].keys);
     }
     if (m->is_move) {
-        lock_keys_add(&s->parts[m->shares[0].part].keys, &m->move.from, true);
-        lock_keys_add(&s->parts[m->shares[1].part].keys, &m->move.to, true);
+        requested_keys_add(&s->parts[m->shares[0].part].keys, &m->move.from, true);
+        requested_keys_add(&s->parts[m->shares[1].part].keys, &m->move.to, true);
     }
 }
 
@@ -345,8 +354,11 @@ static void prepare_command_batch(nd_engine *e, dist_txn *s)
         places[v] = (uint16_t)s->n;
         participant_new(s, v);
     }
-    for (batch_member *m = b->first; m; m = m->next)
+    for (batch_member *m = b->first; m; m = m->next) {
+        if (m->next)
+            prefetch_bytes(m->next + 1, m->next->held_bytes);
         assign_shares(s, places, m);
+    }
     s->lacks_time = !b->judged;
     s->by_key = true;
     if (b->judged)
@@ -454,8 +466,10 @@ static void reply_to_batch_members(nd_engine *e, dist_txn *s, bool all)
         s->parts[i].at = 0;
     for (batch_member *m = s->batch->first; m && !e->fatal; m = m->next) {
         bool ready = !m->answered;
-        if (m->next)
-            __builtin_prefetch(m->next->shares);
+        if (m->next) {
+            prefetch_bytes(m->next->shares, m->next->n_shares * sizeof *m->shares);
+            prefetch_member(m->next->next);
+        }
         for (const member_share *h = m->shares; h < m->shares + m->n_shares && !all; h++)
             ready &= s->parts[h->part].applied;
         if (ready && !m->is_move) {

@@ -157,7 +157,7 @@ static void lock_only_keys_of_slices(nd_engine *e, dist_txn *s)
     s->by_key = true;
     for (participant *p = s->parts; p < s->parts + s->n; p++)
         for (size_t at = 0; next_command(e, &(txn_request){.commands = p->slice}, &at, &c);)
-            lock_keys_add_command(&p->keys, c.row, c.argv, c.argc);
+            requested_keys_add_command(&p->keys, c.row, c.argv, c.argc);
 }
 
 /* Resumes a transaction from its stored commit record. Some participants may have applied their part already. */
@@ -276,7 +276,7 @@ static void request_lock(nd_engine *e, dist_txn *s, uint32_t part)
     nd_tx unfinished[ND_UNFINISHED_MAX];
     const uint32_t n = lock_times_list_retained(e, p->vshard, unfinished);
     if (!s->by_key)
-        lock_keys_add_all(&p->keys, true);
+        requested_keys_add_all(&p->keys, true);
     const uint8_t flags = s->batch && s->batch->checks_each_watch ? TERMS_EACH_WATCH : 0;
     const uint32_t len = s->by_key || flags || n ? lock_terms_encode(&p->keys, flags, unfinished, n, terms) : 0;
     terms[len] = 's';

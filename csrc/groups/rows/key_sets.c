@@ -1,6 +1,7 @@
 /* key_sets.c: see key_sets.h. */
 #include "groups/rows/key_sets.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/database.h"
@@ -73,15 +74,7 @@ void key_filter_join(key_filter *to, const key_filter *from)
         to->bits[i] |= from->bits[i];
 }
 
-static bool filter_is_full(const key_filter *f)
-{
-    uint64_t common = UINT64_MAX;
-    for (uint32_t i = 0; i < FILTER_BITS / 64; i++)
-        common &= f->bits[i];
-    return common == UINT64_MAX;
-}
-
-void lock_keys_add_hash(lock_keys *k, uint32_t hash, bool writes)
+static void lock_keys_add_hash(lock_keys *k, uint32_t hash, bool writes)
 {
     key_filter_add(&k->used, hash);
     if (writes)
@@ -95,25 +88,6 @@ void lock_keys_add_all(lock_keys *k, bool writes)
         k->written = k->used;
 }
 
-void lock_keys_add(lock_keys *k, const nd_arg *key, bool writes)
-{
-    if (watch_is_prefix(key))
-        lock_keys_add_all(k, writes);
-    else
-        lock_keys_add_hash(k, key_hash(key), writes);
-}
-
-void lock_keys_add_command(lock_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
-{
-    const bool writes = (row->flags & ND_CMD_WRITE) != 0;
-    if (!touches_only_named_keys(row)) {
-        lock_keys_add_all(k, writes);
-        return;
-    }
-    for (uint32_t n = 0, i; (i = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
-        lock_keys_add(k, &argv[i], writes);
-}
-
 bool lock_keys_conflict(const lock_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     const key_filter *f = row->flags & ND_CMD_WRITE ? &k->used : &k->written;
@@ -123,21 +97,65 @@ bool lock_keys_conflict(const lock_keys *k, const nd_cmdrow *row, const nd_arg *
     return meets;
 }
 
-uint32_t lock_terms_encode(const lock_keys *k, uint8_t flags, const nd_tx *unfinished, uint32_t n,
+void requested_keys_add_hash(requested_keys *k, uint32_t hash, bool writes)
+{
+    const uint16_t term = (uint16_t)(hash % FILTER_BITS | (writes ? 0 : TERMS_ONLY_READ));
+    for (uint32_t i = 0; i < k->n; i++)
+        if (k->listed[i] == term)
+            return;
+    if (k->n < LISTED_KEYS_MAX) {
+        k->listed[k->n++] = term;
+        return;
+    }
+    k->further = k->further ? k->further : calloc(1, sizeof *k->further);
+    ND_ASSERT(k->further);
+    lock_keys_add_hash(k->further, hash, writes);
+}
+
+void requested_keys_add_all(requested_keys *k, bool writes) { k->flags |= writes ? TERMS_WRITES_ALL : TERMS_USES_ALL; }
+
+void requested_keys_add(requested_keys *k, const nd_arg *key, bool writes)
+{
+    if (watch_is_prefix(key))
+        requested_keys_add_all(k, writes);
+    else
+        requested_keys_add_hash(k, key_hash(key), writes);
+}
+
+void requested_keys_add_command(requested_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    const bool writes = (row->flags & ND_CMD_WRITE) != 0;
+    if (!touches_only_named_keys(row)) {
+        requested_keys_add_all(k, writes);
+        return;
+    }
+    for (uint32_t n = 0, i; (i = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
+        requested_keys_add(k, &argv[i], writes);
+}
+
+static uint8_t *encode_filter_bits(const lock_keys *k, uint8_t *out)
+{
+    for (uint32_t word = 0; word < FILTER_BITS / 64; word++)
+        for (uint64_t left = k->used.bits[word]; left; left &= left - 1, out += 2) {
+            const uint32_t bit = 64 * word + (uint32_t)__builtin_ctzll(left);
+            put16(out, (uint16_t)(key_filter_has(&k->written, bit) ? bit : bit | TERMS_ONLY_READ));
+        }
+    return out;
+}
+
+uint32_t lock_terms_encode(const requested_keys *k, uint8_t flags, const nd_tx *unfinished, uint32_t n,
                            uint8_t out[TERMS_BYTES_MAX])
 {
-    uint32_t len = 2 + n * ND_TX_BYTES;
-    flags |= filter_is_full(&k->written) ? TERMS_WRITES_ALL : filter_is_full(&k->used) ? TERMS_USES_ALL : 0;
-    out[0] = flags;
+    uint8_t *end = out + 2;
+    out[0] = flags | k->flags;
     out[1] = (uint8_t)n;
-    memcpy(out + 2, unfinished, len - 2);
-    const key_filter *listed = flags & TERMS_USES_ALL ? &k->written : &k->used;
-    for (uint32_t word = 0; word < FILTER_BITS / 64 && !(flags & TERMS_WRITES_ALL); word++)
-        for (uint64_t left = listed->bits[word]; left; left &= left - 1, len += 2) {
-            const uint32_t bit = 64 * word + (uint32_t)__builtin_ctzll(left);
-            put16(out + len, (uint16_t)(key_filter_has(&k->written, bit) ? bit : bit | TERMS_ONLY_READ));
-        }
-    return len;
+    for (uint32_t i = 0; i < n; i++, end += ND_TX_BYTES)
+        memcpy(end, &unfinished[i], ND_TX_BYTES);
+    if (k->flags & TERMS_WRITES_ALL)
+        return (uint32_t)(end - out);
+    memcpy(end, k->listed, sizeof k->listed);
+    end += k->n * sizeof *k->listed;
+    return (uint32_t)((k->further ? encode_filter_bits(k->further, end) : end) - out);
 }
 
 uint8_t lock_request_flags(const nd_arg *terms) { return terms->len < 2 ? TERMS_WRITES_ALL : terms->ptr[0]; }

@@ -72,10 +72,7 @@ typedef struct lock_keys { /* the keys that a transaction locks in one vShard */
     key_filter written;    /* keys that may be written: nobody else may read them */
 } lock_keys;
 
-void lock_keys_add(lock_keys *k, const nd_arg *key, bool writes); /* `key` may be a watched prefix */
-void lock_keys_add_hash(lock_keys *k, uint32_t hash, bool writes);
 void lock_keys_add_all(lock_keys *k, bool writes);
-void lock_keys_add_command(lock_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 /* Whether another client's command must wait for the lock. */
 bool lock_keys_conflict(const lock_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 
@@ -86,10 +83,22 @@ bool lock_keys_conflict(const lock_keys *k, const nd_cmdrow *row, const nd_arg *
 #define TERMS_USES_ALL 2
 #define TERMS_EACH_WATCH 4 /* the reply must report on each watched key, for a batch */
 #define TERMS_ONLY_READ 0x8000
-#define TERMS_BYTES_MAX (2 + ND_UNFINISHED_MAX * ND_TX_BYTES + 2 * FILTER_BITS)
+#define TERMS_BYTES_MAX (2 + ND_UNFINISHED_MAX * ND_TX_BYTES + 2 * (LISTED_KEYS_MAX + FILTER_BITS))
+#define LISTED_KEYS_MAX 7
 
+/* The keys of a lock request, at the coordinator. Most requests have few, and filters for them would fill its cache. */
+typedef struct requested_keys {
+    uint8_t flags, n;                 /* TERMS_WRITES_ALL and TERMS_USES_ALL; the length of `listed` */
+    uint16_t listed[LISTED_KEYS_MAX]; /* as in the terms */
+    lock_keys *further;               /* NULL until the list is full; the owner frees it */
+} requested_keys;
+
+void requested_keys_add(requested_keys *k, const nd_arg *key, bool writes); /* `key` may be a watched prefix */
+void requested_keys_add_hash(requested_keys *k, uint32_t hash, bool writes);
+void requested_keys_add_all(requested_keys *k, bool writes);
+void requested_keys_add_command(requested_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 /* Encodes the terms of a lock request, and returns their size. */
-uint32_t lock_terms_encode(const lock_keys *k, uint8_t flags, const nd_tx *unfinished, uint32_t n,
+uint32_t lock_terms_encode(const requested_keys *k, uint8_t flags, const nd_tx *unfinished, uint32_t n,
                            uint8_t out[TERMS_BYTES_MAX]);
 uint8_t lock_request_flags(const nd_arg *terms);
 void lock_keys_add_terms(lock_keys *k, const nd_arg *terms);

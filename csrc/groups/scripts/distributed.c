@@ -129,7 +129,7 @@ static void request_more_keys(nd_engine *e, dist_txn *s)
         const key_copy *c = &e->coordinator->key_cache.v[j->keys.v[j->keys_requested]];
         participant *p = participant_of(s, places, c->vshard);
         key_cache_encode_fetch(e, c, &p->reads);
-        lock_keys_add(&p->keys, &c->name, true);
+        requested_keys_add(&p->keys, &c->name, true);
         p->awaited = true;
         bit_set(j->batch->uses.vshards.bits, c->vshard);
     }

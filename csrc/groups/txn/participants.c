@@ -15,6 +15,7 @@
 #include "groups/txn/execute.h"
 #include "groups/upcalls.h"
 
+#define FIRST_RESULTS_BYTES 120
 #define FEW_PARTICIPANTS 64
 #define SPARE_BYTES_FEW 4096 /* of the buffers that a spare participant keeps, in an array for few */
 #define SPARE_BYTES_MANY 1536
@@ -30,6 +31,7 @@ static void free_buffers(participant *p)
     free(p->reads.p);
     free(p->commands.p);
     free(p->results.p);
+    free(p->keys.further);
     *p = (participant){0};
 }
 
@@ -167,6 +169,7 @@ participant *participant_new(dist_txn *s, uint32_t vshard)
         memset(s->parts + s->n, 0, (s->cap - s->n) * sizeof *s->parts);
     }
     participant *p = &s->parts[s->n++];
+    free(p->keys.further);
     *p = (participant){.vshard = (uint16_t)vshard,
                        .watches = emptied(&p->watches),
                        .reads = emptied(&p->reads),
@@ -233,7 +236,7 @@ void participants_add_watches(dist_txn *s, uint16_t *places, const txn_request *
         size_t begun = at;
         const nd_arg key = next_watch(ask, &at, &mark, &vshard, &existed);
         participant *p = participant_of(s, places, vshard);
-        lock_keys_add(&p->keys, &key, false);
+        requested_keys_add(&p->keys, &key, false);
         bytes_add(&p->watches, ask->watches.ptr + begun, at - begun);
     }
 }
@@ -455,8 +458,13 @@ bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply)
 void participant_results(participant *p, const uint8_t *from, size_t n)
 {
     p->results.len = p->at = 0;
-    if (n)
-        bytes_add(&p->results, from, n);
+    if (!n)
+        return;
+    if (!p->results.p) { /* a batch has hundreds of short results, which should share few pages */
+        p->results = (bytes){malloc(FIRST_RESULTS_BYTES), 0, FIRST_RESULTS_BYTES};
+        ND_ASSERT(p->results.p);
+    }
+    bytes_add(&p->results, from, n);
 }
 
 nd_arg next_result(participant *p)

@@ -33,7 +33,7 @@ typedef struct participant { /* one vShard of a transaction; the fields that a b
     bytes results;        /* replies to `reads` or to `slice` */
     size_t at;            /* offset of the next unread reply in `results` */
     bytes watches, reads; /* watched keys to check and commands to read, once the vShard is locked */
-    lock_keys keys;       /* the keys to lock, if the transaction locks by key */
+    requested_keys keys;  /* the keys to lock, if the transaction locks by key */
     bytes commands;       /* collects its slice, unless the transaction is a batch of commands */
     read_mark seen;
     uint32_t changes; /* this worker's count of the vShard's writes when the optimistic read began */

@@ -143,14 +143,14 @@ member_share *shares_decode(const nd_arg *encoded, uint32_t *n)
 
 bool shares_need_space(const nd_arg *encoded) { return get16(encoded->ptr + 2) & 1; }
 
-void share_add_keys_to_lock(const member_share *h, lock_keys *k)
+void share_add_keys_to_lock(const member_share *h, requested_keys *k)
 {
     for (uint32_t at = 0; at < h->keys.len; at += KEY_BYTES) {
         const uint32_t key = get32(h->keys.ptr + at);
         if (key & SHARE_KEY_ANY)
-            lock_keys_add_all(k, key & SHARE_KEY_WRITTEN);
+            requested_keys_add_all(k, key & SHARE_KEY_WRITTEN);
         else
-            lock_keys_add_hash(k, (uint16_t)key, key & SHARE_KEY_WRITTEN);
+            requested_keys_add_hash(k, (uint16_t)key, key & SHARE_KEY_WRITTEN);
     }
 }
 

@@ -38,7 +38,7 @@ bool shares_are_well_formed(nd_engine *e, const nd_arg *encoded);
 /* Returns an array of *n shares that point into `encoded`. The caller frees it. */
 member_share *shares_decode(const nd_arg *encoded, uint32_t *n);
 bool shares_need_space(const nd_arg *encoded);
-void share_add_keys_to_lock(const member_share *h, lock_keys *k);
+void share_add_keys_to_lock(const member_share *h, requested_keys *k);
 void share_add_written_keys(const member_share *h, write_set *w);
 
 /* Builds the reply to the undivided request `ask` in e->reply, from the results of its shares, which must not be in that
