@@ -17,7 +17,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, Leadership, LockReply
 from workers.engines.sql.locks.server import LockServer
-from workers.engines.sql.locks.session_locks import SessionLocks
+from workers.engines.sql.locks.session_locks import UNREACHABLE, SessionLocks
 from workers.engines.sql.locks.table import Acquire, LockTable, Outcome, Strength
 from workers.sidecar.link import Refused
 
@@ -213,6 +213,23 @@ def test_a_new_table_keeps_the_locks_of_the_reachable_processes(is_upgraded, cut
         assert (now() - began_s > LEASE_S / 2) == has_grace
 
     simulate(main())
+
+
+@pytest.mark.parametrize(("terms", "code"), [((2, 3, 4), None), ((2, 2, 2), UNREACHABLE[0])])
+def test_a_session_waits_while_the_lock_table_moves_from_node_to_node(terms, code):
+    async def main():
+        network = Network(1)
+        network.is_calm, network.cut = True, {1}
+        client = network.client(1)
+        locking = asyncio.create_task(SessionLocks(client, 4).acquire({"row": UPDATE}, 0))
+        for network.term in terms:  # each table announces itself, and is gone before it has answered a call
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.create_task(client.reclaim_locks(network.term)), 2)
+        network.cut = set()
+        await asyncio.wait([locking])
+        return locking.exception() and locking.exception().code
+
+    assert simulate(main()) == code
 
 
 def test_a_lock_from_before_the_preceding_table_counts_as_interrupted():

@@ -51,8 +51,8 @@ class LockClient:
         self._number, self._place, self._send = secrets.randbits(62), place, send
         self.numbers = itertools.count(1)  # for sessions and tickets
         self.waits = Watchdog()  # for the sessions
-        self.answered_s = 0.0  # the time of the last reply
-        self._registration = self._received = self._serial = self._term = 0
+        self.answered_s = 0.0  # the time of the last reply, or of a new table's announcement
+        self._registration = self._received = self._serial = self._term = self._announced_term = 0
         self._calls = Watchdog()  # has the deadlines of the calls under way
         self._requests = dict[int, Request]()  # by ticket
         self._unsent = deque[Acquire | int]()
@@ -69,6 +69,8 @@ class LockClient:
         """Returns when the process has no locks except from this term's table. Raises Refused."""
         now = asyncio.get_running_loop().time
         until_s = now() + TRUSTED_S
+        if term > self._announced_term:
+            self._announced_term, self.answered_s = term, now()
         for call in [*self._calls.deadlines] if term != self._term else ():
             call.expire()  # the former leader may never answer
         while self._requests and (term != self._term or self._reclaiming):
