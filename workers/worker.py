@@ -26,6 +26,7 @@ from nodedb_node.host.ledger import ROWS, Ledger
 from nodedb_node.ids import GroupId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership.health import MissingWorkerDetector
 from nodedb_node.membership.placement import SEQUENCER, planned_replica_nodes
 from nodedb_node.native import engine as native
 from nodedb_node.native import loop as native_loop
@@ -123,6 +124,7 @@ class Worker:
         self.http_clients: HttpClients | None = None
         self.sentinel: Sentinel | None = None
         self._began_marked = is_file_marked(boot)
+        self._missing_worker = MissingWorkerDetector()
         self._again = False
         self._time = self._time_until_us = 0
         self._tasks = Tasks()
@@ -499,7 +501,8 @@ class Worker:
         self.log.filling = self.engines.state is EngineState.FILLING or self.access.find_user(DEFAULT) is None
         self.log.cold, self.log.slow = self.engines.state > EngineState.FILLING, self.link.is_slow
         if self.boot.worker == 0 and self.link.members is not None:
-            self.log.lacks_worker = self.shm.is_other_worker_away(0, self.boot.workers, now)
+            is_worker_away = self.shm.is_other_worker_away(0, self.boot.workers, now)
+            self.log.lacks_worker = self._missing_worker.update(now, is_worker_away)
         self._memory_limits.update()
         self.metrics.store_limit_bytes = self._memory_limits.rows_limit
         self.sessions.timer.tick()

@@ -1,4 +1,4 @@
-"""Decides whether this node's disk or links are much slower than those of its peers. Pure.
+"""Decides whether this node is unfit to lead: its disk or links are slow, or it lacks a worker. Pure.
 
 A node is slow only in comparison with a majority, so nothing changes when all nodes are equally slow, or when the
 others cannot commit without it. It becomes slow within seconds, and recovers only after a longer time, which doubles
@@ -15,6 +15,7 @@ PEERS_MIN = 2
 ONSET_US = 4_000_000
 RECOVERY_US, RECOVERY_US_MAX = 15_000_000, 480_000_000
 RELAPSE_US = 600_000_000  # a node that is slow again within this time after its recovery has relapsed
+WORKER_RECOVERY_US = 10_000_000
 
 
 class Latencies(Struct, frozen=True):
@@ -58,3 +59,20 @@ class SlownessDetector:
             return False
         threshold_us = max(self._limit_us, FACTOR * median_high(peers_us))
         return own_us > (threshold_us // 2 if self.slow else threshold_us)
+
+
+class MissingWorkerDetector:
+    """Decides whether the node lacks a worker. A restarted worker may stall again while it catches up, so it counts
+    only after WORKER_RECOVERY_US. That does not apply to the node's start."""
+
+    def __init__(self) -> None:
+        self._has_started = False
+        self._lacks_until_us = 0
+
+    def update(self, now_us: int, is_worker_away: bool) -> bool:
+        """Returns the verdict."""
+        if not is_worker_away:
+            self._has_started = True
+        elif self._has_started:
+            self._lacks_until_us = now_us + WORKER_RECOVERY_US
+        return is_worker_away or now_us < self._lacks_until_us

@@ -1,8 +1,8 @@
-"""The verdict on a node's disk and links, on a simulated clock."""
+"""The verdict on a node's disk, links and workers, on a simulated clock."""
 
 import pytest
 
-from nodedb_node.membership.health import SlownessDetector
+from nodedb_node.membership.health import MissingWorkerDetector, SlownessDetector
 
 
 def changes(own_ms, peers_ms=(1, 2), limit_ms=100):
@@ -40,3 +40,9 @@ def test_a_latency_around_the_limit_does_not_flap():
 
 def test_a_node_that_keeps_relapsing_stays_slow():
     assert changes(([800] * 10 + [1] * 50) * 30) == [4, 25, 64, 100, 124]
+
+
+def test_a_worker_that_stalls_after_its_restart_is_missing_only_once():
+    detector, away = MissingWorkerDetector(), {0, 1, 20, 21, 24, 25}
+    lacking = [second for second in range(60) if detector.update(second * 1_000_000, second in away)]
+    assert lacking == [0, 1, *range(20, 35)]
