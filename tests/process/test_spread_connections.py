@@ -10,6 +10,7 @@ from pathlib import Path
 
 import psycopg
 import pytest
+import redis
 
 from tests.process.node import Node, wait_for
 from tests.process.test_postgresql import BIKES, again, connected, rows
@@ -89,6 +90,24 @@ def test_the_limit_and_client_kill_cover_all_processes(node: Node, clients: list
     for client in clients:
         with pytest.raises(psycopg.OperationalError):
             client.execute("SELECT 1")
+
+
+def test_client_kill_does_not_deny_its_effect_when_a_process_hangs(
+    node: Node, clients: list[psycopg.Connection]
+) -> None:
+    os.kill(hanging := sql_processes(node)[1], signal.SIGSTOP)
+    try:
+        with node.client() as admin, pytest.raises(redis.ResponseError, match=r"^UNKNOWN an SQL process"):
+            admin.client_kill_filter(user="default")
+    finally:
+        os.kill(hanging, signal.SIGCONT)
+    assert socket_is_closed(clients[0])
+
+
+def test_a_slow_catalog_query_reports_its_timeout(clients: list[psycopg.Connection]) -> None:
+    clients[0].execute("SET statement_timeout = 300")
+    with pytest.raises(psycopg.errors.QueryCanceled, match="statement timeout"):
+        clients[0].execute(f"SELECT max(a.oid + f.oid) FROM {', '.join(f'pg_type {one}' for one in 'abcdefgh')}")
 
 
 def test_a_cancel_request_finds_its_process(node: Node, clients: list[psycopg.Connection]) -> None:

@@ -99,9 +99,13 @@ async def client_kill(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     wanted = ClientFilter(address=argv[2].decode("latin-1")) if by_address else _kill_filter(ctx, argv[2:])
     found = await ctx.query_all_workers(KillClients(wanted, own), tuple[int, bool])
     ended = sum(count for count, _ in found)
-    if wanted.user is not None and wanted.ids is None and wanted.kind in ("", "normal"):
-        ended += await ctx.sql.kill_clients(Disconnect(wanted.user, wanted.address, wanted.local_address, wanted.age_s))
     ctx.closing = any(itself for _, itself in found)
+    if wanted.user is not None and wanted.ids is None and wanted.kind in ("", "normal"):
+        disconnect = Disconnect(wanted.user, wanted.address, wanted.local_address, wanted.age_s)
+        try:
+            ended += await ctx.sql.kill_clients(disconnect)
+        except resp.ReplyError:
+            return resp.error("UNKNOWN an SQL process did not answer, so only its connections may remain: try again")
     if by_address:
         return resp.OK if ended else resp.error("ERR No such client")
     return resp.encode(ended, ctx.resp)

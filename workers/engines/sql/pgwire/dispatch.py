@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 import pyarrow as pa
 from msgspec import msgpack
 
+from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery, may_call_advisory
 from workers.engines.sql.parse.postgres import Statement, parse
 from workers.engines.sql.parse.scanner import cached_by_text, identifiers_in_text
@@ -21,6 +22,7 @@ from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.pgwire.statements import PARAMETERS_MAX
 from workers.engines.sql.schema.table import Table
+from workers.engines.sql.session.queries import TIMED_OUT
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import CommitMode, StatementResult
 from workers.engines.sql.txn.transaction import Isolation
@@ -141,9 +143,19 @@ class Dispatcher:
     ) -> StatementResult:
         self._view = view = self._catalogs.view_for_user(tables, self.user, self._database, self._settings)
         timeout_ms = min(timeout_ms or self.session.timeout_max_ms, self.session.timeout_max_ms)
-        timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, view.stop)
+        expired = asyncio.Event()
+
+        def expire() -> None:
+            expired.set()
+            view.stop()
+
+        timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, expire)
         try:
             table = await asyncio.to_thread(view.run_query, question, parameters, self.session.now)
+        except SqlError as error:
+            if expired.is_set() and error.code == CANCELLED[0]:
+                raise SqlError(*TIMED_OUT) from None
+            raise
         finally:
             timer.cancel()
             self._view = None
