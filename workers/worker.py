@@ -410,8 +410,7 @@ class Worker:
         gc.collect()
         gc.freeze()
         self.link.schedule_tick()
-        if boot.generation > 1:
-            self._tasks.start(self.sessions.restore_live_settings())
+        self.sessions.local_admin.restore_settings()  # it has missed the changes since its start
         self.sessions.cold.start_archiving()
         self.sessions.arrays.start_pruning()
         self._tasks.start(self.sessions.vector_sets.resume_saved_sets())

@@ -146,7 +146,7 @@ class MirrorProcessManager:
         cores = sorted({core for some in (boot.pins[0], *boot.background) for core in some})
         nothing: dict[str, Any] = {"shm_fd": -1, "status_fd": -1, "lane_fd": -1, "bell_fds": [], "board_fds": []}
         nothing |= {"door_fds": [], "journal_fds": [], "background_fd": -1, "ledger_fd": -1}
-        nothing |= {"inboxes": {}, "sql_counts_fd": -1}
+        nothing |= {"inboxes": {}, "sql_counts_fd": -1, "settings_fd": -1}
         return replace(boot, **nothing, link_fd=link_fd, supervisor_pid=os.getpid(), pins=[cores], memory_nodes=[-1])
 
     async def stop(self) -> None:

@@ -71,6 +71,7 @@ class BootParams(Struct, frozen=True, kw_only=True):
     door_fds: list[int] = []  # a socket pair: control sends client sockets into the first, workers read the second
     inboxes: dict[str, list[Inbox]] = {}  # by the name of a shared port in NodePorts, then by worker
     sql_counts_fd: int = -1  # the memory file in which the SQL processes count their connections
+    settings_fd: int = -1  # the memory file that keeps live settings through a worker's crash
     ledger_fd: int = -1  # the counters of ledger.py
     lane_fd: int = -1  # this process's UDP socket, bound; the supervisor keeps it, so it outlives a restart. -1 = none
     cluster: Cluster | None = None  # None: this node is alone

@@ -47,7 +47,7 @@ def inherited_fds(boot: BootParams) -> list[int]:
     several = (boot.commands_fd, boot.link_fd, *boot.bell_fds, *boot.board_fds, *boot.door_fds, *boot.journal_fds)
     single = (boot.shm_fd, boot.status_fd, boot.lane_fd, boot.background_fd, boot.ledger_fd, boot.sql_counts_fd)
     inboxes = (fd for of_port in boot.inboxes.values() for inbox in of_port for fd in inbox)
-    return [fd for fd in (*single, *several, *inboxes) if fd >= 0]
+    return [fd for fd in (*single, boot.settings_fd, *several, *inboxes) if fd >= 0]
 
 
 def _pin_process_to_cores(boot: BootParams) -> None:

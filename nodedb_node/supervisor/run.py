@@ -310,6 +310,7 @@ class Supervisor:
             ledger_fd=self.shared.ledger_fd,
             inboxes=self.shared.open_inboxes(reservation.ports),
             sql_counts_fd=self.shared.sql_counts,
+            settings_fd=self.shared.settings,
             door_fds=self.shared.door,
             status_fd=self.status_write,
             config=config,

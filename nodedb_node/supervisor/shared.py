@@ -48,6 +48,7 @@ class SharedResources:
         os.ftruncate(self.background, background.SHARED_BYTES)
         self.journal: list[int] = []
         self.sql_counts = syscalls.memfd_create("sql-connections")
+        self.settings = syscalls.memfd_create("settings")
         self._inboxes: dict[str, list[Inbox]] = {}
 
     def open_inboxes(self, ports: NodePorts) -> dict[str, list[Inbox]]:
@@ -82,7 +83,7 @@ class SharedResources:
         for end in self._door:
             end.close()
         inboxes = (fd for of_port in self._inboxes.values() for inbox in of_port for fd in inbox)
-        files = (self.fd, self.ledger_fd, self.background, self.sql_counts)
+        files = (self.fd, self.ledger_fd, self.background, self.sql_counts, self.settings)
         for descriptor in (*files, *self.bells, *self.boards, *self.journal, *inboxes):
             os.close(descriptor)
 

@@ -1,11 +1,14 @@
 """What operators ask of a running node with two workers: every answer covers the clients of both."""
 
 import contextlib
+import itertools
 import os
+import select
 import signal
 import time
 import urllib.request
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 import redis
@@ -192,18 +195,28 @@ def test_settings_change_in_all_workers(node: Node, clients: list[redis.Redis]) 
     clients[0].config_set("timeout", 0)
 
 
-def test_a_worker_that_is_started_anew_has_the_settings_of_the_others(node: Node) -> None:
-    node.client().config_set("slowlog-max-len", 55)
-    before = node.pids()["worker-1"]
-    os.kill(before, signal.SIGKILL)
-    wait_for(lambda: node.pids().get("worker-1", before) != before, "it to be started again")
+def test_restarted_workers_have_the_settings_and_the_pause_from_their_first_command(node: Node) -> None:
+    changed = {"slowlog-max-len": "55", "notify-keyspace-events": "gE", "maxmemory": "500000000"}
+    original, key = node.client().config_get(*changed), key_of(node, 1)
+    node.client().config_set(*itertools.chain(*changed.items()))
+    node.client().client_pause(120_000, all=False)
+    before = {name: pid for name, pid in node.pids().items() if name.startswith("worker-")}
+    for pid in before.values():
+        os.kill(pid, signal.SIGKILL)
+    wait_for(lambda: all(node.pids().get(name, pid) != pid for name, pid in before.items()), "new workers")
 
-    def told() -> bool:
-        with contextlib.suppress(redis.RedisError):
-            return node.client(node.worker_ports[1]).config_get("slowlog-max-len") == {"slowlog-max-len": "55"}
-        return False
+    def settings(port):
+        with contextlib.suppress(redis.ConnectionError):
+            return node.client(port).config_get(*changed)
 
-    wait_for(told, "it to have the setting")
+    for port in node.worker_ports:
+        assert wait_for(partial(settings, port), "the worker to serve") == changed
+    with RawConnection(node.worker_ports[1]) as writer:
+        writer.socket.sendall(encode((b"SET", key, b"paused")))
+        assert not select.select([writer.socket], [], [], 0.2)[0]
+        node.client().client_unpause()
+        assert writer.next() == b"+OK\r\n"
+    node.client().config_set(*itertools.chain(*original.items()))
 
 
 def test_slow_commands_of_all_workers(node: Node, clients: list[redis.Redis]) -> None:

@@ -5,15 +5,15 @@ from types import SimpleNamespace
 from nodedb_node.native.metrics import histogram_bucket_index
 from workers.frontend.local_admin import LocalAdmin
 from workers.frontend.requests import ChangeSettings, GetLatencyEvents
+from workers.frontend.saved_settings import SavedSettings
 
 
 def test_slow_syncs_are_events_above_the_threshold() -> None:
     engine = SimpleNamespace(
         **dict.fromkeys(("set_idle_timeout", "set_query_max", "set_slowlog_threshold", "set_notify"), lambda _: None)
     )
-    local_admin = LocalAdmin(
-        engine, None, SimpleNamespace(set_max_keys=lambda _: None), None, 0, None, lambda: 0, None, None, {}
-    )
+    tracking = SimpleNamespace(set_max_keys=lambda _: None)
+    local_admin = LocalAdmin(engine, None, tracking, None, 0, None, lambda: 0, None, None, {}, SavedSettings())
     syncs = SimpleNamespace(bucket=[0] * 128)
 
     def took(*times_us: int) -> dict[str, object]:

@@ -16,7 +16,7 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node.clocks.system import wall_ms
-from nodedb_node.native.clients import SLOW_ARGUMENTS_MAX, ClientConnections, Connection, SlowCommand
+from nodedb_node.native.clients import PAUSE_NONE, SLOW_ARGUMENTS_MAX, ClientConnections, Connection, SlowCommand
 from nodedb_node.native.engine import PORT_SHARED
 from nodedb_node.native.metrics import CommandRow, bucket_lower_bound
 from nodedb_node.native.scripts import ScriptCache
@@ -27,6 +27,7 @@ from workers.acl.access import AccessControl
 from workers.frontend import live_settings, requests
 from workers.frontend.context import Session
 from workers.frontend.profiler import Profiler
+from workers.frontend.saved_settings import PAUSE, SavedSettings
 from workers.frontend.server_info import CommandStats
 from workers.frontend.shared_documents import SharedDocument
 from workers.sidecar.wire import Routed
@@ -34,6 +35,8 @@ from workers.sidecar.wire import Routed
 SAMPLES_MAX = 160  # samples kept per LATENCY event, as in Redis
 SECOND_US = 1_000_000
 LISTED_MAX = 200  # connections listed per request, which takes a few milliseconds
+
+Changes = Mapping[str, tuple[int, int]]  # by setting: when it was set, in ms, and its value
 
 
 def socket_address(fd: int, local: bool) -> tuple[str, int]:
@@ -85,12 +88,13 @@ class LocalAdmin:
         reset_counters: Callable[[], None],
         commands: Callable[[], dict[str, CommandRow]],
         configured: Mapping[str, int],
+        saved: SavedSettings,
     ) -> None:
         self.engine, self.scripts, self.tracking = engine, scripts, tracking
         self._access, self._worker, self._session, self._now_us = access, worker, session, now_us
         self._reset_counters, self._commands = reset_counters, commands
         self.live = {name: setting.default for name, setting in live_settings.SETTINGS.items()} | dict(configured)
-        self._at_start = dict(self.live)
+        self._saved = saved
         self.wanted = 0, self.live[live_settings.EVENTS]  # (time set in ms, classes); time 0 = as configured
         self._slow = deque[requests.SlowCommand]()
         self._slow_count = 0
@@ -101,7 +105,7 @@ class LocalAdmin:
         # maxmemory and its policy, each preceded by the time in ms when it was set; 0 = as configured
         self.memory = 0, self.live[live_settings.MAXMEMORY], 0, self.live[live_settings.POLICY]
         self._bound: Callable[[int, int], None] = lambda most, policy: None
-        self.on_pause: Callable[[int, int], None] = lambda what, until_us: None
+        self.on_pause: Callable[[int, int], tuple[int, int]]  # set by the dispatcher; returns the combined pause
         self.shared = dict[int, SharedDocument[Any]]()  # by the document's number
         self.defer: Callable[[requests.Request | Routed, int], None] = lambda question, number: None  # replies later
         self.check: Callable[[CheckCollections], CheckReply]  # set by the worker
@@ -204,17 +208,33 @@ class LocalAdmin:
 
     # ---- live settings ----
 
-    def _change_settings(self, values: dict[str, int]) -> None:
-        self.live |= values
-        if live_settings.EVENTS in values:
-            self.wanted = wall_ms(), values[live_settings.EVENTS]
-        now_ms, (most_ms, most, policy_ms, policy) = wall_ms(), self.memory
-        if live_settings.MAXMEMORY in values:
-            most_ms, most = now_ms, values[live_settings.MAXMEMORY]
-        if live_settings.POLICY in values:
-            policy_ms, policy = now_ms, values[live_settings.POLICY]
-        self.memory = most_ms, most, policy_ms, policy
+    def restore_settings(self) -> None:
+        """Adopts the node's live settings and its pause, after this worker has restarted."""
+        saved = self._saved.load()
+        until_us, what = saved.pop(PAUSE, (0, PAUSE_NONE))
+        self._adopt(saved)
+        self.engine.pause(*self.on_pause(what if self._now_us() < until_us else PAUSE_NONE, until_us))
+
+    def _pause_clients(self, what: int, until_us: int) -> None:
+        what, until_us = self.on_pause(what, until_us)
+        self._saved.save(PAUSE, until_us, what)
+        self.engine.pause(what, until_us)
+
+    def _save_and_adopt(self, changes: Changes) -> None:
+        for name, change in changes.items():
+            if change[0]:  # otherwise it is from another node's configuration
+                self._saved.save(name, *change)
+        self._adopt(changes)
+
+    def _adopt(self, changes: Changes) -> None:
+        self.live |= {name: value for name, (_, value) in changes.items()}
+        self.wanted = changes.get(live_settings.EVENTS, self.wanted)
+        most = changes.get(live_settings.MAXMEMORY, self.memory[:2])
+        self.memory = most + changes.get(live_settings.POLICY, self.memory[2:])
         self._apply_settings()
+
+    def _change_settings(self, values: dict[str, int]) -> None:
+        self._save_and_adopt({name: (wall_ms(), value) for name, value in values.items()})
         log.info(
             "settings changed by CONFIG SET, until the node stops",
             **{k.replace("-", "_"): v for k, v in values.items()},
@@ -223,9 +243,7 @@ class LocalAdmin:
     def merge_keyspace_events(self, since_ms: int, classes: int) -> None:
         """Adopts the keyspace event classes that were set on another node, if they are newer."""
         if since_ms > self.wanted[0]:
-            self.wanted = since_ms, classes
-            self.live[live_settings.EVENTS] = classes
-            self._apply_settings()
+            self._save_and_adopt({live_settings.EVENTS: (since_ms, classes)})
 
     def on_maxmemory_change(self, bound: Callable[[int, int], None]) -> None:
         """Registers a callback that receives `maxmemory` and its policy, now and after each change."""
@@ -234,11 +252,9 @@ class LocalAdmin:
 
     def merge_memory_settings(self, told: tuple[int, int, int, int]) -> None:
         """Adopts `maxmemory` and its policy from another node. For each, the latest change wins."""
-        own = self.memory
-        self.memory = max(own[:2], told[:2]) + max(own[2:], told[2:])
-        if self.memory != own:
-            self.live |= {live_settings.MAXMEMORY: self.memory[1], live_settings.POLICY: self.memory[3]}
-            self._apply_settings()
+        pairs = (live_settings.MAXMEMORY, told[:2], self.memory[:2]), (live_settings.POLICY, told[2:], self.memory[2:])
+        if newer := {name: theirs for name, theirs, own in pairs if theirs > own}:
+            self._save_and_adopt(newer)
 
     def _apply_settings(self) -> None:
         self._bound(self.live[live_settings.MAXMEMORY], self.live[live_settings.POLICY])
@@ -335,12 +351,9 @@ class LocalAdmin:
             case requests.Unblock():
                 return self._unblock_client(question)
             case requests.Pause(what, until_us):
-                self.on_pause(what, until_us)
-                return self.engine.pause(what, until_us)
+                return self._pause_clients(what, until_us)
             case requests.ChangeSettings(values):
                 return self._change_settings(values)
-            case requests.GetChangedSettings():
-                return {name: value for name, value in self.live.items() if value != self._at_start[name]}
             case requests.GetSlowlog(reset):
                 told = list(self._slow)
                 if reset:

@@ -76,10 +76,6 @@ class ChangeSettings(Struct, frozen=True, tag="change"):
     values: dict[str, int]
 
 
-class GetChangedSettings(Struct, frozen=True, tag="changed"):
-    """Requests the live settings that have changed since startup. Reply: {name: value}."""
-
-
 class GetSlowlog(Struct, frozen=True, tag="slow"):
     """Reads the slow log, and clears it if `reset`. Reply: [SlowCommand, …], newest first."""
 
@@ -200,7 +196,6 @@ Request = (
     | Unblock
     | Pause
     | ChangeSettings
-    | GetChangedSettings
     | GetSlowlog
     | GetLatencyEvents
     | GetCommandStats

@@ -81,7 +81,8 @@ from workers.frontend.handlers import (
 from workers.frontend.local_admin import LocalAdmin, socket_address
 from workers.frontend.profiler import Profiler
 from workers.frontend.relay import RemoteWorkers, RequestRelay
-from workers.frontend.requests import ChangeSettings, GetChangedSettings, Request
+from workers.frontend.requests import Request
+from workers.frontend.saved_settings import SavedSettings
 from workers.frontend.server_info import WorkerStats
 from workers.frontend.shared_documents import SharedDocument
 from workers.frontend.timing import CommandTimer
@@ -424,6 +425,7 @@ class CommandDispatcher:
                 live_settings.MAXMEMORY: host.boot.config.store.maxmemory,
                 live_settings.POLICY: native.POLICIES[host.boot.config.store.maxmemory_policy],
             },
+            SavedSettings(host.boot.settings_fd),
         )
         costs = CommandCosts(host.engine)
         self.local_admin.profiler = Profiler(costs, host.metrics, host.access)
@@ -448,6 +450,7 @@ class CommandDispatcher:
         self.sql.note_denial, self.sql.catch_up = tables.note_denial, self.indexes.require_latest
         self.sql.note_activity = self.timer.record_port_activity
         self.local_admin.on_pause = self.sql.pause.set
+        self.local_admin.restore_settings()
         self.sql.is_mirror = lambda: host.mirror_source() is not None
         host.access.on_deleted.append(self.sql.user_deleted)
         host.access.on_changed.append(self.sql.user_changed)
@@ -506,15 +509,6 @@ class CommandDispatcher:
         vshards = [bounds(boot.groups, boot.workers)[worker] for worker in workers]
         replies = await asyncio.gather(*map(self.call, workers, vshards, itertools.repeat(argv)))
         return [msgspec.msgpack.decode(resp.bulk_contents(reply), type=answer) for reply in replies]
-
-    async def restore_live_settings(self) -> None:
-        """Copies the changes made by CONFIG SET from another worker, after this one has restarted."""
-        others = [worker for worker in range(self.host.boot.workers) if worker != int(self.host.boot.worker)]
-        for worker in others:
-            with contextlib.suppress(resp.ReplyError):  # that worker is restarting too, so try the next
-                (values,) = await self.ask([worker], GetChangedSettings(), dict[str, int])
-                self.local_admin.handle_request(ChangeSettings(values))
-                return
 
     def flush(self) -> None:
         self.host.turns.flush(now_us())

@@ -28,8 +28,9 @@ class SharedPause:
         mode, until_us = STATE.unpack_from(self._memory, COUNTER_BYTES)
         return int(mode) if mode != PAUSE_NONE and now_us() < until_us else PAUSE_NONE
 
-    def set(self, mode: int, until_us: int) -> None:
-        """Overlapping pauses take the stricter mode and the later end, as in nd_engine_pause."""
+    def set(self, mode: int, until_us: int) -> tuple[int, int]:
+        """Overlapping pauses take the stricter mode and the later end, as in nd_engine_pause. Returns the result."""
         if PAUSE_NONE not in (mode, self.mode):
             mode, until_us = map(max, (mode, until_us), STATE.unpack_from(self._memory, COUNTER_BYTES))
         self._memory[COUNTER_BYTES:] = STATE.pack(mode, until_us)
+        return mode, until_us
