@@ -744,6 +744,8 @@ def main() -> int:
     options = parser.parse_args()
     if options.block_udp and options.fault != "mirror":
         parser.error("--block-udp applies only to `mirror`")
+    if options.fault in ("mixed", "replace") and options.nodes < REPLICAS:
+        parser.error(f"`{options.fault}` needs at least {REPLICAS} nodes")
     if options.kills and (options.fault != "queues" or options.full):
         parser.error("--kills applies only to `queues`, without --full")
     if options.fault in ("mirror", "queues") and (options.hot or options.mirror):
