@@ -2,8 +2,10 @@
 
 from types import SimpleNamespace
 
+from nodedb_node.multiraft.messages import REASON_TEXT, StallReason
 from tools.bench import paired
 from tools.drilling.overload import BOTTLENECKS, count_right_diagnoses
+from tools.drilling.recovery import Recovery
 
 
 def test_a_turn_without_operations_lasts_until_there_are_some(monkeypatch):
@@ -19,3 +21,15 @@ def test_a_wait_for_replicas_stands_only_for_the_coordinators_cpu():
     assert count_right_diagnoses(["cpu", "replicas", "replicas"], BOTTLENECKS["cpu"], False) == 1
     assert count_right_diagnoses(["replicas"] * 3, BOTTLENECKS["cpu"], True) == 0
     assert count_right_diagnoses(["checkpoint", "cpu", "replicas"], BOTTLENECKS["disk-bytes"], True) == 1
+
+
+def test_a_busy_replica_has_recovered_unless_it_is_stuck_or_behind():
+    recovery = Recovery()
+
+    def has_recovered(applied, commit, reason=StallReason.APPLYING):
+        row = SimpleNamespace(group=7, applied=applied, commit=commit, reason=REASON_TEXT[reason])
+        return not recovery.problems(1, [row])
+
+    assert not any(has_recovered(applied, commit) for applied, commit in ((4, 9), (4, 9), (8, 20), (15, 30)))
+    assert has_recovered(30, 31)
+    assert not has_recovered(31, 31, StallReason.NO_LEADER)

@@ -52,8 +52,8 @@ Others cache keys with CLIENT TRACKING (tools/drilling/trackers.py), move sums b
 (tools/drilling/graphs.py), and write by SQL on both ports (tools/drilling/sql_writers.py).
 Except in `queues`, the nodes have tiny limits, and key families for some keys (tools/support/tiny.py). Settings in the
 environment (NODEDB_...) override them.
-The drill prints the longest time in which a group acknowledged no write. After a violation, it prints the shortest
-history that shows it, keeps the nodes' directory and exits with 1.
+The drill prints the longest time for which a client got only errors or no reply. After a violation, it prints the
+shortest history that shows it, keeps the nodes' directory and exits with 1.
 As root, it runs in its own network namespace, so only its own packets are dropped.
 """
 
@@ -105,6 +105,7 @@ from tools.drilling.histories import HistoryClients, NonLinearizableHistory, che
 from tools.drilling.metrics import MetricClients
 from tools.drilling.queries import QueryClients
 from tools.drilling.readers import ReadCheckClients
+from tools.drilling.recovery import Recovery
 from tools.drilling.searches import SearchClients
 from tools.drilling.sql_writers import SqlWriters
 from tools.drilling.trackers import TrackingClients
@@ -422,13 +423,13 @@ class Drill:
 
     def wait_until_healthy(self) -> None:
         """Waits until every replica serves, so that the next fault may hit any node."""
+        recovery = Recovery()
 
         def health_problems() -> list[str]:
             try:
                 found = self.cluster.missing()
                 for node in () if found else self.cluster.numbers:
-                    rows = [row for row in self.cluster.document(node).replicas if row.reason]
-                    found += [f"node {node}, group {row.group}: {row.reason}" for row in rows]
+                    found += recovery.problems(node, self.cluster.document(node).replicas)
             except StartError as error:  # on a busy machine, control may answer late
                 return [str(error)]
             return found
@@ -448,18 +449,17 @@ class Drill:
         times: int,
         over: Callable[[], bool],
     ) -> list[float]:
-        """Repeats a fault `times` times or until `over`, but at least once. Returns each fault's longest write
-        outage."""
-        silences: list[float] = []
-        while len(silences) < times and not (silences and over()):
+        """Repeats a fault `times` times or until `over`, but at least once. Returns each fault's longest wait."""
+        waits: list[float] = []
+        while len(waits) < times and not (waits and over()):
             time.sleep(self.rng.uniform(0, CALM_S_MAX))
             begun, self.victims = now_us(), set()
             done = fault(self)
             self.wait_until_healthy()
             bystanders.judge(Fault(frozenset(self.victims), begun / 1e6, time.monotonic()), done)
-            silences.append(clients.longest_write_outage_s(begun, now_us()))
-            print(f"{len(silences):4}  {done}; a group was silent for {silences[-1]:.2f} s", flush=True)
-        return silences
+            waits.append(clients.longest_wait_s(begun))
+            print(f"{len(waits):4}  {done}; the longest wait was {waits[-1]:.2f} s", flush=True)
+        return waits
 
 
 def of_several_nodes(fault: Callable[[Drill], str]) -> Callable[[Drill], str]:
@@ -547,7 +547,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     """Runs the drill and returns what is wrong."""
     shared = [cluster.port(node) for node in cluster.numbers]
     direct = [cluster.port(node, 10 + n) for node in cluster.numbers for n in range(cluster.workers_of(node))]
-    clients = HistoryClients(shared, direct, cluster.document(1).groups, options.clients, options.keys, seed)
+    clients = HistoryClients(shared, direct, options.clients, options.keys, seed)
     transfers = Transfers(shared, cluster.document(1).groups, TRANSFERRING * (1 + options.hot), seed, options.hot)
     if mirror:
         mirror.start()
@@ -584,7 +584,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, metrics, clients, bystanders):
         each.start()
     try:
-        silences = run.run(FAULTS[options.fault], clients, bystanders, options.times, should_stop)
+        waits = run.run(FAULTS[options.fault], clients, bystanders, options.times, should_stop)
     finally:
         clients.stop()
         bystanders.stop()
@@ -615,7 +615,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted(answered.items())))
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
-    print(f"longest time without an acknowledged write in a group: {max(silences):.2f} s")
+    print(f"longest wait of a client: {max(waits):.2f} s")
     wrong = [format_history(finding) for finding in findings[:FINDINGS_SHOWN]]
     wrong += [line for one in everyone for line in one.strange[:FINDINGS_SHOWN]]
     try:

@@ -19,12 +19,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from nodedb_node.errors import RETRYABLE
-from nodedb_node.partition import group_of_vshard
-from nodedb_node.routing.table import vshard_of_slot
 from tests.sim import models
 from tests.sim.linearizability import Operation
 from tools.drilling.threads import ClientThreads
-from tools.support.wire import Connection, ErrorReply, Reply, slot
+from tools.support.wire import Connection, ErrorReply, Reply
 
 KINDS = ("register", "counter", "list")
 OPERATIONS_PER_KEY = 100
@@ -96,13 +94,12 @@ def call_with_retries(
 class HistoryClients(ClientThreads):
     """Client threads that record each key's operations in `histories`."""
 
-    def __init__(
-        self, shared: Sequence[int], direct: Sequence[int], groups: int, count: int, keys: int, seed: int
-    ) -> None:
+    def __init__(self, shared: Sequence[int], direct: Sequence[int], count: int, keys: int, seed: int) -> None:
         """`shared` lists the nodes' shared ports, and `direct` the ports of single workers."""
         self.histories: dict[Key, list[Operation]] = defaultdict(list)
-        self.acknowledged: dict[int, list[int]] = {group: [] for group in range(groups)}  # times of writes, µs
-        self._shared, self._direct, self._groups, self._seed = shared, direct, groups, seed
+        self._pending_us: dict[int, int] = {}  # by client: when it sent the first request since its last success
+        self._waits_us: list[tuple[int, int]] = []  # from such a time to the next success
+        self._shared, self._direct, self._seed = shared, direct, seed
         self._places = itertools.cycle([(kind, i) for i in range(keys) for kind in KINDS])
         self._uses: dict[tuple[str, int], int] = defaultdict(int)
         self._serials = itertools.count(1)
@@ -120,13 +117,10 @@ class HistoryClients(ClientThreads):
                 self.strange.append(f"{key[1]} cannot be read at the end")
         link.close()
 
-    def longest_write_outage_s(self, begun_us: int, ended_us: int) -> float:
-        """The longest time without an acknowledged write in one group."""
-        longest = 0
-        for times in self.acknowledged.values():
-            within = [begun_us, *(at for at in list(times) if begun_us <= at <= ended_us), ended_us]
-            longest = max(longest, *(after - before for before, after in itertools.pairwise(within)))
-        return longest / 1e6
+    def longest_wait_s(self, begun_us: int) -> float:
+        """The longest time for which a client got only errors or no reply, from `begun_us` until now."""
+        waits = [*((called, now_us()) for called in list(self._pending_us.values())), *self._waits_us]
+        return max([0, *(ended - max(called, begun_us) for called, ended in waits)]) / 1e6
 
     # ---- one client ----
 
@@ -157,6 +151,7 @@ class HistoryClients(ClientThreads):
     def _run_and_record(self, number: int, link: _RedirectingConnection, key: Key, request: tuple[Any, ...]) -> int:
         """Runs a request and records it in the key's history. Returns the time of its call, or 0 after an error."""
         called = now_us()
+        self._pending_us.setdefault(number, called)
         open_one = Operation(number, called, None, request)
         try:
             reply = link.call(command_for_request(key, request))
@@ -165,10 +160,7 @@ class HistoryClients(ClientThreads):
         if not isinstance(reply, ErrorReply):
             answered = open_one._replace(return_us=now_us(), answer=model_result(key, request, reply))
             self.histories[key].append(answered)
-            if request[0] != "read":
-                hashed = key[1].rpartition(":")[0] or key[1]  # the key's family, if it has one
-                group = group_of_vshard(vshard_of_slot(slot(hashed.encode())), self._groups)
-                self.acknowledged[group].append(now_us())
+            self._waits_us.append((self._pending_us.pop(number), now_us()))
             return called
         if reply.kind not in RETRYABLE:
             if request[0] != "read":
