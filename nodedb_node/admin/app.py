@@ -69,7 +69,7 @@ class HttpEndpoints:
         only_tls: bool = False,
         fetch: Callable[[bool], Awaitable[None]] | None = None,
     ) -> None:
-        """`fetch` refreshes the other nodes' reports. Its argument is True if only moves are of interest."""
+        """`fetch` refreshes the resource usage and the other nodes' reports; with True, those only during moves."""
         self._fetch = fetch
         self._connect, self._only_tls = connect, only_tls
         self.remote_write = RemoteWrite(enter, only_tls)

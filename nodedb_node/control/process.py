@@ -358,10 +358,11 @@ class ControlProcess:
     def _answer_audit_request(self, request: ReceivedMessage) -> bytes:
         return msgspec.msgpack.encode(self._audits.poll(bytes(request.body).decode(errors="replace")))
 
-    async def _fetch_reports(self, only_moves: bool) -> None:
+    async def _refresh_facts(self, only_moves: bool) -> None:
         cluster = self._membership.cluster
         if self._reports and self._liveness and cluster and (cluster.moves or not only_moves):
             await self._reports.refresh_stale(self._liveness.dead())
+        await self._sources.usage.refresh()
 
     async def _supported_apply_levels(self) -> dict[int, int]:
         """Returns the highest log format version (apply level) that each responding node supports, by node number."""
@@ -505,14 +506,14 @@ class ControlProcess:
             connect=door.connect,
             only_tls=self._boot.config.clients.tls == "only",
             placement=self._placement_overview,
-            fetch=self._fetch_reports,
+            fetch=self._refresh_facts,
         )
 
-    def _status_document(self, *, usage: bool = True) -> StatusDocument:
+    def _status_document(self) -> StatusDocument:
         earlier = self._samples[0] if self._samples else None
-        found = build_status_document(self._sources.facts(usage=usage), earlier, self._loops.all())
+        found = build_status_document(self._sources.facts(usage=True), earlier, self._loops.all())
         found = replace(found, warnings=(*found.warnings, *self._refill.warnings))
-        return replace(found, sidecars=self._sources.find_sidecar_processes() if usage else (), events=self._events)
+        return replace(found, sidecars=self._sources.usage.sidecars, events=self._events)
 
     def _poll_leaders(self, loop: asyncio.AbstractEventLoop, leaders: LeaderRoutePublisher) -> None:
         leaders.refresh_routes()

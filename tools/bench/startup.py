@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from nodedb_node.admin.sources import read_process_resource_usage
+from nodedb_node.admin.usage import read_process_resource_usage
 from nodedb_node.control.reports import LINGER_S
 from tools.bench import proc
 from tools.bench.cells import LoadSettings

@@ -1,10 +1,11 @@
 """What is read from the machine: this process, a process that is gone."""
 
+import asyncio
 import os
 import subprocess
 
-from nodedb_node.admin import sources
-from nodedb_node.admin.sources import proc_stat_fields, read_process_resource_usage
+from nodedb_node.admin import usage
+from nodedb_node.admin.usage import proc_stat_fields, read_process_resource_usage
 
 
 def test_usage_of_a_live_process() -> None:
@@ -18,8 +19,8 @@ def test_usage_of_a_live_process() -> None:
 
 def test_the_memory_of_a_large_process_is_not_walked(monkeypatch) -> None:
     """That would stall the process, and the reader too, for a time that grows with the store."""
-    monkeypatch.setattr(sources, "PSS_BYTES_MAX", 1 << 20)
-    monkeypatch.delattr(sources, "_read_smaps_rollup")
+    monkeypatch.setattr(usage, "PSS_BYTES_MAX", 1 << 20)
+    monkeypatch.delattr(usage, "_read_smaps_rollup")
     found = read_process_resource_usage(os.getpid())
     assert 1 << 20 < found.pss_bytes == found.resident_bytes
 
@@ -39,3 +40,21 @@ def test_a_process_that_is_gone_is_none_and_no_error() -> None:
         child.wait()
     assert proc_stat_fields(child.pid) is None
     assert read_process_resource_usage(child.pid) is None
+
+
+def test_the_loop_runs_during_a_reading_which_requests_share(monkeypatch):
+    async def ask_thrice():
+        loop, walked = asyncio.get_running_loop(), []
+
+        def walk(pid):
+            walked.append(pid)
+            return asyncio.run_coroutine_threadsafe(asyncio.sleep(0, {"Pss": 7}), loop).result(10)
+
+        monkeypatch.setattr(usage, "_read_smaps_rollup", walk)
+        monkeypatch.setattr(usage, "now_us", lambda: 1)
+        reader = usage.UsageReader(lambda: {child.pid})
+        await asyncio.gather(*(reader.refresh() for _ in range(3)))
+        return walked, reader.of_process(child.pid).pss_bytes
+
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+        assert asyncio.run(ask_thrice()) == ([child.pid], 7)
