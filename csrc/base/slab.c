@@ -34,7 +34,7 @@
 
 _Static_assert(SEGMENT_CLASS + 64 - CHUNK_BYTES / ND_SLAB_MEDIUM_MAX < ND_SLAB_CLASSES, "every class has a place");
 _Static_assert(sizeof(nd_chunk) == ND_CACHE_LINE, "a chunk header is one cache line");
-_Static_assert(sizeof(nd_large) == 32, "a large object stays 16-byte aligned");
+_Static_assert(sizeof(nd_large) % 16 == 0, "a large object stays 16-byte aligned");
 
 static nd_chunk *chunk_of(const void *p)
 {
@@ -79,6 +79,7 @@ void nd_slab_init(nd_slab *s)
 {
     const char *junk = getenv("MALLOC_PERTURB_");
     memset(s, 0, sizeof *s);
+    s->kept_max = KEPT_MAX;
     s->junk = junk ? (uint8_t)strtoul(junk, NULL, 0) : 0;
     s->large.next = s->large.prev = &s->large;
     s->huge.next = s->huge.prev = &s->huge;
@@ -176,7 +177,7 @@ static void chunk_release(nd_slab *s, nd_chunk *c)
 {
     nd_chunk **to = &s->kept;
     unlink_from_available_chunks(s, c);
-    if (s->kept_n < KEPT_MAX) {
+    if (s->kept_n < s->kept_max) {
         s->kept_n++;
     } else {
         UNPOISON(chunk_base(c), CHUNK_BYTES);

@@ -1,4 +1,4 @@
-/* slab.h: the allocator of one store's records and segments.
+/* slab.h: the allocator of one store's records and segments, and of a coordinator's waiting transactions.
  *
  * Objects of up to ND_SLAB_MEDIUM_MAX bytes come from 64 KiB chunks, one size class per chunk; a chunk that empties
  * serves any class again and, beyond a small reserve, gives its memory back, which malloc does not while anything lives
@@ -37,13 +37,15 @@ typedef struct nd_large {
     struct nd_large *next, *prev;
     uint64_t capacity;
     uint64_t owner; /* the caller's tag for a huge object; 0 = not set */
+    uint64_t hash;  /* the caller's hash of the object; 0 = not set */
+    uint64_t padding;
 } nd_large;
 
 typedef struct nd_slab {
     nd_chunk *room[ND_SLAB_CLASSES];
     nd_chunk *kept;  /* empty chunks that still have their memory */
     nd_chunk *given; /* empty chunks whose memory was released or never touched */
-    uint32_t kept_n;
+    uint32_t kept_n, kept_max;
     uint8_t junk;   /* fills freed objects, and masks the random bytes of fresh ones; 0 = off */
     void *regions;  /* linked through their first word */
     nd_large large; /* head of the ring of large objects */

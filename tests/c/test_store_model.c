@@ -11,7 +11,7 @@
 #define STEPS 20000
 #endif
 #define KEYS 400
-#define VALUE_MAX 6000
+#define VALUE_MAX (ND_SLAB_MEDIUM_MAX + 4000)
 
 typedef struct row {
     uint8_t *val; /* NULL = absent */
@@ -242,7 +242,7 @@ static void reopen(world *w)
 /* Cut every vShard to chunks and install them again: the same rows, in a new slice. */
 static void move_all(world *w)
 {
-    static uint8_t chunk[8192];
+    static uint8_t chunk[VALUE_MAX + 2048];
     reopen(w);
     for (uint32_t v = 0; v < VSHARDS; v++) {
         nd_vshard_export *cut;
