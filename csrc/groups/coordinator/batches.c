@@ -33,6 +33,13 @@ static void prefetch_bytes(const void *p, size_t n)
 
 static void prefetch_member(const batch_member *m) { prefetch_bytes(m, m ? sizeof *m : 0); }
 
+static void allocate_shares(nd_engine *e, batch_member *m, uint32_t n)
+{
+    m->n_shares = n;
+    m->shares = nd_slab_alloc(&e->coordinator->members, (n + 1) * sizeof *m->shares); /* n may be 0 */
+    ND_ASSERT(m->shares);
+}
+
 static void free_member(nd_engine *e, batch_member *m)
 {
     e->gathered_bytes -= m->held_bytes;
@@ -40,10 +47,11 @@ static void free_member(nd_engine *e, batch_member *m)
         call_free(m->call);
     large_results_free(e, m->large);
     free(m->found.p);
-    free(m->shares);
+    if (m->shares)
+        nd_slab_free(&e->coordinator->members, m->shares, (m->n_shares + 1) * sizeof *m->shares);
     free(m->encoded_shares.p);
     free(m->reply.p);
-    free(m);
+    nd_slab_free(&e->coordinator->members, m, m->allocated);
 }
 
 static void free_members(nd_engine *e, batch_member *m)
@@ -94,11 +102,10 @@ static bool try_divide_element_move(nd_engine *e, batch_member *m)
     m->is_move = element_move_parse(&c, &m->move);
     m->needs_space = (c.row->flags & ND_CMD_DENYOOM) != 0;
     m->size = m->ask.commands.len;
-    m->n_shares = 2;
-    m->shares = calloc(m->n_shares, sizeof *m->shares);
-    ND_ASSERT(m->is_move && m->shares);
-    m->shares[0].vshard = (uint16_t)nd_vshard_of_key(&m->move.from);
-    m->shares[1].vshard = (uint16_t)nd_vshard_of_key(&m->move.to);
+    ND_ASSERT(m->is_move);
+    allocate_shares(e, m, 2);
+    m->shares[0] = (member_share){.vshard = (uint16_t)nd_vshard_of_key(&m->move.from)};
+    m->shares[1] = (member_share){.vshard = (uint16_t)nd_vshard_of_key(&m->move.to)};
     return true;
 }
 
@@ -111,7 +118,8 @@ static void divide_member(nd_engine *e, batch_member *m)
         return;
     }
     const nd_arg encoded = m->ask.divided ? m->ask.commands : bytes_view(&m->encoded_shares);
-    m->shares = shares_decode(&encoded, &m->n_shares);
+    allocate_shares(e, m, shares_count(&encoded));
+    shares_decode(&encoded, m->shares);
     m->needs_space = shares_need_space(&encoded);
 }
 

@@ -30,9 +30,12 @@
 
 #define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
 #define PREFETCH_DISTANCE 4
+#define MEMBER_CHUNKS_KEPT 31 /* enough for a full batch, and within one huge page */
 
 void coordinator_init(nd_engine *e)
 {
+    nd_slab_init(&e->coordinator->members);
+    e->coordinator->members.kept_max = MEMBER_CHUNKS_KEPT;
     e->coordinator->stage_bytes = STAGING_CHUNK_BYTES;
     e->coordinator->due = e->groups[0].mine;
     if (e->groups[0].mine)
@@ -65,6 +68,7 @@ void coordinator_free(nd_engine *e)
     free(all->due_scripts.v);
     txn_batches_free(e);
     transfers_free(e);
+    nd_slab_destroy(&all->members);
     key_cache_free(&all->key_cache);
     workspace_free(&all->workspace);
     if (all->sequencer)

@@ -10,9 +10,10 @@
 batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest *to)
 {
     const size_t size = ask->commands.len + ask->watches.len;
-    batch_member *m = malloc(sizeof *m + size);
+    batch_member *m = nd_slab_alloc(&e->coordinator->members, sizeof *m + size);
     ND_ASSERT(m);
-    *m = (batch_member){.to = *to, .writes = true, .began_ms = dist_txn_now(e), .held_bytes = size};
+    *m = (batch_member){
+        .to = *to, .writes = true, .began_ms = dist_txn_now(e), .held_bytes = size, .allocated = sizeof *m + size};
     m->ask = txn_request_copy(ask, (uint8_t *)(m + 1));
     e->gathered_bytes += m->held_bytes;
     return m;

@@ -1,6 +1,7 @@
 /* coordinator_state.h: a worker's state as the coordinator of distributed transactions (coordinator/coordinator.h). */
 #ifndef ND_GROUPS_TXN_COORDINATOR_STATE_H
 #define ND_GROUPS_TXN_COORDINATOR_STATE_H
+#include "base/slab.h"
 #include "engine/engine.h"
 #include "groups/txn/gathering.h"
 #include "groups/txn/key_cache.h"
@@ -82,6 +83,7 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     key_cache key_cache; /* cached copies of keys' values, on which distributed scripts run */
     workspace workspace; /* scratch store for commands that span vShards (workspace_acquire) */
     batch_queue queue;
+    nd_slab members;         /* memory of the batches' members, which malloc would scatter */
     spare_arrays spares[2];  /* with room for few participants, and for many */
     list due_scripts;        /* ids of the optimistic scripts that can go on */
     list timed;              /* ids of the transactions whose time a successor would have to read from their locks */

@@ -130,15 +130,13 @@ bool shares_are_well_formed(nd_engine *e, const nd_arg *encoded)
     return at == encoded->len;
 }
 
-member_share *shares_decode(const nd_arg *encoded, uint32_t *n)
+uint32_t shares_count(const nd_arg *encoded) { return get16(encoded->ptr); }
+
+void shares_decode(const nd_arg *encoded, member_share *shares)
 {
     size_t at = SHARES_HEADER;
-    *n = get16(encoded->ptr);
-    member_share *shares = malloc((*n + 1) * sizeof *shares);
-    ND_ASSERT(shares);
-    for (uint32_t i = 0; i < *n; i++)
+    for (uint32_t i = 0, n = shares_count(encoded); i < n; i++)
         ND_ASSERT(next_share(encoded, &at, &shares[i]));
-    return shares;
 }
 
 bool shares_need_space(const nd_arg *encoded) { return get16(encoded->ptr + 2) & 1; }

@@ -35,8 +35,8 @@ static inline bool share_may_have_command(const nd_engine *e, const nd_cmdrow *r
 }
 /* Checks the shares of another node. A slice that was refused after the commit would keep its lock for ever. */
 bool shares_are_well_formed(nd_engine *e, const nd_arg *encoded);
-/* Returns an array of *n shares that point into `encoded`. The caller frees it. */
-member_share *shares_decode(const nd_arg *encoded, uint32_t *n);
+uint32_t shares_count(const nd_arg *encoded);
+void shares_decode(const nd_arg *encoded, member_share *shares); /* they point into `encoded` */
 bool shares_need_space(const nd_arg *encoded);
 void share_add_keys_to_lock(const member_share *h, requested_keys *k);
 void share_add_written_keys(const member_share *h, write_set *w);
