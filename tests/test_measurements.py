@@ -1,9 +1,10 @@
 """The benchmarks and drills count only what has happened."""
 
+import math
 from types import SimpleNamespace
 
 from nodedb_node.multiraft.messages import REASON_TEXT, StallReason
-from tools.bench import paired
+from tools.bench import cells, paired
 from tools.drilling.overload import BOTTLENECKS, count_right_diagnoses
 from tools.drilling.recovery import Recovery
 
@@ -14,6 +15,14 @@ def test_a_turn_without_operations_lasts_until_there_are_some(monkeypatch):
     monkeypatch.setattr(paired.os, "killpg", lambda *_: None)
     monkeypatch.setattr(paired.proc, "process_cpu_seconds", lambda _: next(cpu_s))
     assert paired.run_turn(SimpleNamespace(process_group=0, completed=lambda: next(counts, 14)), [0]).cpu_us == 250_000
+
+
+def test_a_rate_is_estimated_despite_the_coarse_clock_of_a_cluster_client(monkeypatch):
+    def run(server, cell, load, requests):
+        return {"rps": requests / (math.ceil(requests / 50_000 * 4) / 4)}
+
+    monkeypatch.setattr(cells, "run_redis_benchmark", run)
+    assert cells.estimate_rate(None, cells.BenchCommand("set", 1, cluster=True), cells.LoadSettings(), 1000) > 37_500
 
 
 def test_a_wait_for_replicas_stands_only_for_the_coordinators_cpu():

@@ -18,6 +18,7 @@ from tools.bench.servers import Server
 FOREIGN_PERCENT_MAX = 15.0
 SETTLE_SECONDS_MAX = 5.0
 CALIBRATION_REQUESTS = 10_000
+THREADED_CALIBRATION_S = 0.9
 COMMAND_SECONDS_MAX = 60.0
 
 
@@ -72,7 +73,7 @@ def measure_command(
     """Measures one command on a server. `rates` keeps the last rate of each (server, cell), to size the next run."""
     known = (server.name, cell.name)
     if known not in rates:
-        rates[known] = run_redis_benchmark(server, cell, load, CALIBRATION_REQUESTS * cell.pipeline)["rps"]
+        rates[known] = estimate_rate(server, cell, load, CALIBRATION_REQUESTS * cell.pipeline)
     best: Measurement | None = None
     for attempt in range(1, load.tries + 1):
         if load.tries > 1:
@@ -119,6 +120,16 @@ def wait_for_idle_machine() -> None:
         time.sleep(0.25)
         if proc.cpu_use_between(before, proc.sample_cpu()).foreign_percent <= FOREIGN_PERCENT_MAX:
             return
+
+
+def estimate_rate(server: Server, cell: BenchCommand, load: LoadSettings, requests: int) -> float:
+    """Returns the rate of a short run. With threads, which a cluster implies, redis-benchmark rounds its time up to a
+    quarter of a second. Such a run is therefore lengthened."""
+    while True:
+        rate = run_redis_benchmark(server, cell, load, requests)["rps"]
+        if not (cell.cluster or load.threads) or requests / rate >= min(load.seconds, THREADED_CALIBRATION_S):
+            return rate
+        requests *= 3
 
 
 def run_redis_benchmark(server: Server, cell: BenchCommand, load: LoadSettings, requests: int) -> dict[str, float]:

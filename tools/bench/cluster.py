@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tools.bench import proc
-from tools.bench.cells import BenchCommand, LoadSettings, run_redis_benchmark
+from tools.bench.cells import BenchCommand, LoadSettings, estimate_rate, run_redis_benchmark
 from tools.bench.servers import Server, repository_root
 from tools.support.cluster import READY_S, ROOT, LocalCluster, down, wait_for
 from tools.support.ports import free_ports
@@ -203,7 +203,7 @@ def _measure_workload(
     etcd_rate, etcd_p50_ms = other.run_load(mark, load) if other else (0.0, 0.0)
     server = Server("cluster", Path(cluster.directory), cluster.port(1, 10))
     asked = LoadSettings(connections=mark.clients, value_bytes=load.value_bytes, keys=load.keys, seconds=load.seconds)
-    rate = run_redis_benchmark(server, mark.cell, asked, 1000 * mark.cell.pipeline)["rps"]
+    rate = estimate_rate(server, mark.cell, asked, 1000 * mark.cell.pipeline)
     requests = max(1000, int(rate * load.seconds))
     workers = {node: worker_pid(cluster, node) for node in cluster.numbers}
     roots = [cluster.pid(node) for node in cluster.numbers]
