@@ -1,4 +1,4 @@
-"""Reads the resource usage of the node's processes from /proc.
+"""Reads the resource usage of the node's processes from /proc. Does I/O.
 
 That takes up to 10 ms for each process, and a large host has hundreds. So a thread reads, and control's loop goes on
 answering the other nodes' probes.
