@@ -13,6 +13,9 @@
 #define EVICT_HUGE 32         /* rows examined per call */
 #define ROW_OVERHEAD_BYTES 36 /* what a row takes in a leaf besides its key and value */
 
+#define KEY_SPACES (2 * ND_VSHARDS) /* each vShard has keys and pages */
+#define EMPTY_STEPS_MAX KEY_SPACES  /* consecutive steps without rows after which eviction gives up */
+
 /* ---- freeze ---- */
 
 static void groups_free(nd_ckpt *c)
@@ -438,33 +441,28 @@ static uint32_t evict_segment(nd_store *s, nd_vs *v, nd_space *space, nd_seg *se
 
 static bool has_no_evictable_rows(const nd_store *s) { return s->slab.bytes_used <= s->dirty_bytes + s->frozen_bytes; }
 
-/* Advances the eviction clock to the next segment with rows. Returns the number of rows examined. */
+/* Advances the eviction clock by one segment. Returns the number of rows examined. */
 static uint32_t evict_step(nd_store *s)
 {
-    for (uint32_t passed = 0; passed < 2 * ND_VSHARDS; passed++) {
-        nd_vs *v = &s->vs[s->evict_space / 2];
-        nd_space *space = s->evict_space % 2 ? &v->pages : &v->keys;
-        uint64_t next = 0;
-        nd_seg *seg = nd_vs_is_pinned(s, v) ? NULL : nd_table_segment(&space->table, s->evict_hash, &next);
-        uint32_t rows = seg ? evict_segment(s, v, space, seg) : 0;
-        s->evict_hash = next;
-        s->evict_space = (s->evict_space + (next == 0)) % (2 * ND_VSHARDS);
-        s->evict_rounds += next == 0 && s->evict_space == 0;
-        if (rows > 0)
-            return rows;
-    }
-    return 0;
+    nd_vs *v = &s->vs[s->evict_space / 2];
+    nd_space *space = s->evict_space % 2 ? &v->pages : &v->keys;
+    uint64_t next = 0;
+    nd_seg *seg = nd_vs_is_pinned(s, v) ? NULL : nd_table_segment(&space->table, s->evict_hash, &next);
+    s->evict_hash = next;
+    s->evict_space = (s->evict_space + (next == 0)) % KEY_SPACES;
+    return seg ? evict_segment(s, v, space, seg) : 0;
 }
 
 uint32_t nd_evict(nd_store *s, uint32_t rows_max)
 {
-    const uint64_t round = s->evict_rounds;
-    uint32_t rows = 0;
-    while (nd_over_budget(s) && rows < rows_max && !has_no_evictable_rows(s) && s->evict_rounds == round) {
-        uint32_t step = evict_step(s);
-        if (step == 0)
+    uint32_t rows = 0, empty_steps = 0;
+    /* The clock makes one revolution at most. A second visit would evict a row whose value the caller still holds. */
+    for (uint32_t spaces = 0; spaces < KEY_SPACES; spaces += s->evict_hash == 0) {
+        if (!nd_over_budget(s) || has_no_evictable_rows(s) || rows >= rows_max || empty_steps == EMPTY_STEPS_MAX)
             break;
-        rows += step;
+        const uint32_t examined = evict_step(s);
+        rows += examined;
+        empty_steps = examined ? 0 : empty_steps + 1;
     }
     return rows;
 }

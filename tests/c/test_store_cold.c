@@ -388,8 +388,35 @@ static void test_compaction_frees_the_memory_of_evicted_rows(void)
     scratch_remove(&dir);
 }
 
+/* The store has so few rows that one step of eviction could pass over all of them twice. */
+static void test_a_put_never_evicts_the_row_that_was_just_read(uint32_t vshard, uint32_t len)
+{
+    static uint8_t val[ND_SLAB_HUGE];
+    memset(val, 'v', len);
+    scratch dir = scratch_new();
+    nd_store_cfg cfg = cfg_of(&dir);
+    nd_store *s = open_store(&cfg, VSHARDS);
+    ND_ASSERT(nd_store_put(s, vshard, KEY(0), ND_TYPE_STRING, val, len, 0) == 0);
+    ND_ASSERT(nd_store_put(s, vshard, KEY(1), ND_TYPE_STRING, val, len, 0) == 0);
+    checkpoint(s, VSHARDS, 1);
+    nd_store_set_memory_limit(s, 0);
+    for (uint32_t i = 0; i < 300; i++) {
+        nd_row row;
+        ND_ASSERT(nd_store_get(s, vshard, KEY(0), 0, false, &row) == 1);
+        ND_ASSERT(nd_store_put(s, vshard, KEY(2), ND_TYPE_STRING, row.val, row.len, 0) == 0);
+        ND_ASSERT(nd_store_get(s, vshard, KEY(2), 0, false, &row) == 1 && memcmp(row.val, val, len) == 0);
+    }
+    ND_ASSERT(s->evictions == 1 && s->cold_reads <= 1); /* only the unused row has left */
+    nd_store_close(s);
+    scratch_remove(&dir);
+}
+
 int main(void)
 {
+    for (uint32_t vshard = 0; vshard < VSHARDS; vshard++) {
+        test_a_put_never_evicts_the_row_that_was_just_read(vshard, 1770);
+        test_a_put_never_evicts_the_row_that_was_just_read(vshard, ND_SLAB_HUGE);
+    }
     test_compaction_frees_the_memory_of_evicted_rows();
     test_expired_rows_are_named_once_a_second_until_they_are_deleted();
     test_a_damaged_index_is_found_and_rebuilt_across_restarts();
