@@ -124,7 +124,7 @@ class Network:
     async def deliver(self, call):
         with suppress(Refused):
             await self.hop(call)
-            reply = await self.server.handle_request(call)
+            reply = await self.server.handle_request(call, is_sole_client=len(self.clients) == 1)
             await self.hop(call)
             return reply
 
@@ -262,6 +262,28 @@ def test_the_sql_command_waits_while_the_queue_moves(restarts, hold_s, all_finis
         return await asyncio.gather(*updates, return_exceptions=True)
 
     assert {error.code for error in simulate(main()) if error} == (set() if all_finish else {"55P03"})
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_released_lock_is_free_for_all_and_only_other_processes_make_the_release_wait(seed):
+    async def release_waits(holder, successor):
+        now = asyncio.get_running_loop().time
+        assert await holder.acquire({"row": UPDATE}, 0)
+        begun_s = now()
+        await holder.release_everywhere()
+        has_waited = now() > begun_s
+        assert await successor.are_free({"row": UPDATE})
+        return has_waited
+
+    async def main():
+        network = Network(seed)
+        client = network.client(1)
+        holder, neighbour = SessionLocks(client, 30), SessionLocks(client, 30)
+        assert not any([await release_waits(holder, neighbour) for _ in range(30)])
+        joined = SessionLocks(network.client(2), 30)
+        assert all([await release_waits(holder, joined) for _ in range(30)])
+
+    simulate(main())
 
 
 def test_a_reply_with_progress_suits_older_nodes():

@@ -77,7 +77,8 @@ class LockPlacement:
         """Passes a call of this worker's SQL process to the lock table."""
         (share,) = self._peers.group_vshards_by_leader([0])
         if (share.node, share.worker) == self._place:
-            return await self.server.handle_request(call)
+            boot = self._host.boot
+            return await self.server.handle_request(call, is_sole_client=boot.workers == 1 and not boot.others)
         return msgspec.Raw(await self._peers.ask(share.worker, CallLockTable(call, share)))
 
     def _reclaims(self, term: int) -> list[Reclaim] | None:
