@@ -68,6 +68,9 @@ void coordinator_free(nd_engine *e)
     free(all->due_scripts.v);
     txn_batches_free(e);
     transfers_free(e);
+#ifdef __SANITIZE_ADDRESS__
+    ND_ASSERT(all->members.bytes_used == 0); /* the leak checker does not look into a slab */
+#endif
     nd_slab_destroy(&all->members);
     key_cache_free(&all->key_cache);
     workspace_free(&all->workspace);
