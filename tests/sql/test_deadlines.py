@@ -31,6 +31,20 @@ def test_each_wait_has_its_own_limit():
     simulate(main())
 
 
+def test_equal_deadlines_expire_in_the_order_of_their_start():
+    watchdog, expired = Watchdog(), []
+
+    async def note(number):
+        await wait(watchdog, 1, 9)
+        expired.append(number)
+
+    async def main():
+        await asyncio.gather(*map(note, range(50)))
+
+    simulate(main())
+    assert expired == [*range(50)]
+
+
 @pytest.mark.parametrize("also_expires", [False, True])
 def test_a_cancellation_is_no_timeout(also_expires):
     async def main():

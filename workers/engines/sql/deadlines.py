@@ -14,7 +14,7 @@ class Watchdog:
     """Expires the deadlines of one event loop. Its timer outlasts them, so it is rarely set."""
 
     def __init__(self) -> None:
-        self.deadlines = set[Deadline]()
+        self.deadlines = dict[Deadline, None]()  # ordered, so that a simulated run repeats
         self.due_s = math.inf
         self._timer: asyncio.TimerHandle | None = None
 
@@ -49,19 +49,19 @@ class Deadline:
         self.ends_s = loop.time() + seconds
 
     def __enter__(self) -> Deadline:
-        self._watchdog.deadlines.add(self)
+        self._watchdog.deadlines[self] = None
         if self.ends_s < self._watchdog.due_s:
             self._watchdog.wake_at(self.ends_s)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if self in self._watchdog.deadlines:
-            self._watchdog.deadlines.remove(self)
+            del self._watchdog.deadlines[self]
         elif self._task.uncancel() <= self._cancellations and kind is asyncio.CancelledError:
             raise TimeoutError
 
     def expire(self) -> None:
         """Ends the wait now, unless it is over. The waiting task itself must not call this."""
         if self in self._watchdog.deadlines:
-            self._watchdog.deadlines.remove(self)
+            del self._watchdog.deadlines[self]
             self._task.cancel()
