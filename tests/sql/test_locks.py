@@ -124,7 +124,7 @@ class Network:
     async def deliver(self, call):
         with suppress(Refused):
             await self.hop(call)
-            reply = await self.server.handle_request(call, is_sole_client=len(self.clients) == 1)
+            reply = await self.server.handle_request(call)
             await self.hop(call)
             return reply
 
@@ -264,24 +264,23 @@ def test_the_sql_command_waits_while_the_queue_moves(restarts, hold_s, all_finis
     assert {error.code for error in simulate(main()) if error} == (set() if all_finish else {"55P03"})
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_a_released_lock_is_free_for_all_and_only_other_processes_make_the_release_wait(seed):
-    async def release_waits(holder, successor):
-        now = asyncio.get_running_loop().time
-        assert await holder.acquire({"row": UPDATE}, 0)
-        begun_s = now()
-        await holder.release_everywhere()
-        has_waited = now() > begun_s
-        assert await successor.are_free({"row": UPDATE})
-        return has_waited
+@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("joins_while_held", [False, True])
+def test_a_released_lock_is_free_for_all_also_at_a_node_that_has_just_joined(seed, joins_while_held):
+    async def pass_on(holder, successor):
+        for _ in range(30):
+            assert await holder.acquire({"row": UPDATE}, 0)
+            await holder.release_everywhere()
+            assert await successor.are_free({"row": UPDATE})
 
     async def main():
         network = Network(seed)
         client = network.client(1)
-        holder, neighbour = SessionLocks(client, 30), SessionLocks(client, 30)
-        assert not any([await release_waits(holder, neighbour) for _ in range(30)])
-        joined = SessionLocks(network.client(2), 30)
-        assert all([await release_waits(holder, joined) for _ in range(30)])
+        holder = SessionLocks(client, 30)
+        await pass_on(holder, SessionLocks(client, 30))
+        if joins_while_held:
+            assert await holder.acquire({"row": UPDATE}, 0)
+        await pass_on(holder, SessionLocks(network.client(2), 30))
 
     simulate(main())
 

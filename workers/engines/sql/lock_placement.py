@@ -77,8 +77,7 @@ class LockPlacement:
         """Passes a call of this worker's SQL process to the lock table."""
         (share,) = self._peers.group_vshards_by_leader([0])
         if (share.node, share.worker) == self._place:
-            boot = self._host.boot
-            return await self.server.handle_request(call, is_sole_client=boot.workers == 1 and not boot.others)
+            return await self.server.handle_request(call)
         return msgspec.Raw(await self._peers.ask(share.worker, CallLockTable(call, share)))
 
     def _reclaims(self, term: int) -> list[Reclaim] | None:

@@ -52,7 +52,6 @@ class LockClient:
         self.numbers = itertools.count(1)  # for sessions and tickets
         self.waits = Watchdog()  # for the sessions
         self.answered_s = 0.0  # the time of the last reply, or of a new table's announcement
-        self.is_sole_client = False  # as of the last reply
         self._registration = self._received = self._serial = self._term = self._announced_term = 0
         self._calls = Watchdog()  # has the deadlines of the calls under way
         self._requests = dict[int, Request]()  # by ticket
@@ -151,7 +150,6 @@ class LockClient:
         return False
 
     def _handle_reply(self, reply: LockReply, begun_s: float) -> None:
-        self.is_sole_client = reply.is_sole_client
         if reply.registration != self._registration:
             self._term = reply.term
             self._register_with_server(reply.registration)

@@ -40,7 +40,6 @@ class LockReply(Struct, frozen=True, array_like=True):
     moving: list[int] = []  # the tickets whose waits have made progress; older nodes omit and ignore the rest
     term: int = 0  # the table's
     continues_term: int = 0  # the preceding table's term, while this one is closed
-    is_sole_client: bool = False  # the cluster has no other SQL process
 
 
 class Leadership(NamedTuple):
@@ -94,12 +93,12 @@ class LeasedLockTable:
         is_current = (client.registration, client.first) == (call.registration, call.received)
         return bool(client.outcomes or client.moving) or not is_current
 
-    def build_reply(self, number: int, is_sole_client: bool) -> LockReply | None:
+    def build_reply(self, number: int) -> LockReply | None:
         if (client := self._clients.get(number)) is None:
             return None
         moving, client.moving = [*client.moving], set()
         term, continued = self.leadership.term, self.leadership.preceding_term if self._is_closed else 0
-        return LockReply(client.registration, client.first, [*client.outcomes], moving, term, continued, is_sole_client)
+        return LockReply(client.registration, client.first, [*client.outcomes], moving, term, continued)
 
     def open(self, ends_grace: bool, now_s: float) -> None:
         """Ends the wait for reclaims. ends_grace: no client has locks of earlier tables that it has not reclaimed."""

@@ -91,8 +91,8 @@ class LockServer:
             if poll := self._polls.get(self._leases.notified.pop()):
                 poll.set()
 
-    async def handle_request(self, call: LockCall, is_sole_client: bool = False) -> LockReply:
-        """is_sole_client: as in LockReply. Raises Refused."""
+    async def handle_request(self, call: LockCall) -> LockReply:
+        """Raises Refused."""
         self.start()
         leases = self._current_leases()
         leases.apply_operations(call, asyncio.get_running_loop().time())
@@ -103,7 +103,7 @@ class LockServer:
             self._current_leases()  # the table may have opened while the Raft lease was not valid
         while self._announced != self._last_loss:
             await self._announce_lost_locks()
-        if leases is not self._leases or (reply := leases.build_reply(call.client, is_sole_client)) is None:
+        if leases is not self._leases or (reply := leases.build_reply(call.client)) is None:
             raise Refused(NOT_HERE)
         return reply
 

@@ -100,7 +100,7 @@ class SessionLocks:
                 self._held.update(request.wanted.locks)
 
     async def release_everywhere(self, first_step: int = WHOLE_TRANSACTION) -> None:
-        """Releases the locks of this step and all later ones, and waits until no session can find them held."""
+        """Releases the locks of this step and all later ones, and waits until the lock table confirms it."""
         if any(step >= first_step for step, _ in self._requests):
             self.release(first_step)
             await self._flush_releases()
@@ -126,11 +126,9 @@ class SessionLocks:
         return not any(one.is_interrupted and not one.on_loss for _, one in self._requests)
 
     async def _flush_releases(self) -> None:
-        """Waits until other processes see the releases so far, if the lock table can be reached. The sessions of this
-        process need no wait, because their requests queue behind the releases."""
-        if not self._client.is_sole_client:
-            with suppress(SqlError):
-                await self.are_free({})
+        """Waits until sessions on other nodes see the releases so far, if the lock table can be reached."""
+        with suppress(SqlError):
+            await self.are_free({})
 
     # ---- advisory locks ----
 
