@@ -235,7 +235,43 @@ def test_data_of_version_0_8_opens_whole_and_goes_on(tmp_path: Path, source: str
         assert read(node, "__name__=ended") == [[(n * MINUTE, f"{n}.0") for n in range(1, 41)]]
 
 
-@pytest.mark.parametrize("version", ["0.6", "0.7", "0.8"])
+@pytest.mark.parametrize("source", ["directory", "backup"])
+def test_data_of_version_0_9_opens_whole_and_goes_on(tmp_path: Path, source: str) -> None:
+    """Apply level 13. Half of the orders, lists and samples are in the store, and half in the log.
+
+    The node led a cluster of two. Each list was written through both nodes, so the log has every kind of receipt.
+    """
+    unpack("data-v10", tmp_path)
+    with Node(tmp_path, PATIENT, workers=2) as node:
+        if source == "backup":
+            shutil.rmtree(node.data_dir)
+            node.verb("restore", tmp_path / "backup")
+        else:
+            node.verb("recover", "--yes", "--force")  # another test's node may have the lost member's port
+        client = node.start().client(decode_responses=True, protocol=2)
+        run = client.execute_command
+        trial.read_with_every_engine(SimpleNamespace(port=node.port, ask=run))
+        assert client.dbsize() == 157
+        for number in range(40):
+            assert client.lrange(f"list:{number}", 0, -1) == ["plain", "multi", "script", "distributed"] * 2
+        assert client.incr("transactions") == 81
+        assert client.zscore("near", "Bruges") == 38.46882682767009
+
+        assert run("SQL", "INSERT INTO orders (code, customer, total) VALUES ('new', 3, 1) RETURNING id")[1][0] > 40
+        largest = "SELECT code, doubled FROM orders WHERE customer = 3 ORDER BY total DESC LIMIT 4"
+        assert run("SQL", largest)[1:] == [["C33", 26], ["C23", 6], ["new", 2], ["C13", -14]]
+        assert "Index Scan" in str(run("SQL", f"EXPLAIN {largest}"))
+        for assignment, index in (("code = 'c1'", "by_code"), ("is_open = true", "one_open")):
+            with pytest.raises(redis.ResponseError, match=index):
+                run("SQL", f"UPDATE orders SET {assignment} WHERE code = 'new'")
+        assert run("SQL", "SELECT count(*) FROM orders")[1:] == [[41]]
+        assert run("SQL", "CHECK TABLE orders")[1:] == []
+
+        samples = [(YEAR_2100_MS + n * MINUTE, "inf" if n in (19, 39) else f"{n}.0") for n in range(40)]
+        assert read(node, "__name__=load") == [samples]
+
+
+@pytest.mark.parametrize("version", ["0.6", "0.7", "0.8", "0.9"])
 def test_stored_defaults_and_checks_give_what_they_gave(tmp_path: Path, version: str) -> None:
     """tests/sql/stored_expressions.py made the tables."""
     unpack(f"expressions-{version}", tmp_path)

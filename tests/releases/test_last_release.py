@@ -32,7 +32,8 @@ from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
-RELEASE, RELEASE_LEVEL = "2c3fd92c", 12
+RELEASE = "a66f7476"  # 0.9.0
+RELEASE_LEVEL = 13
 WAIT_S = 120
 AGED_KEYS, AGING_CHECKPOINTS = 10_000, 20
 MOVE = "redis.call('DECRBY', KEYS[1], 3) return redis.call('INCRBY', KEYS[2], 3)"
@@ -179,8 +180,9 @@ def test_a_cluster_is_upgraded_under_load(release, tmp_path):
                 check_every_node(cluster, recorder, done)
                 trial.read_with_every_engine(user_of(cluster, node))
                 orders.write_and_check()
-            wait_for(lambda: "every node is upgraded" in run_verb("node", "list", *first), "all to report", WAIT_S)
-            run_verb("upgrade", "finish", *first)
+            if levels.OWN > RELEASE_LEVEL:
+                wait_for(lambda: "every node is upgraded" in run_verb("node", "list", *first), "all to report", WAIT_S)
+                run_verb("upgrade", "finish", *first)
             wait_for(lambda: cluster.document(3).level == levels.OWN, "the new level to spread", WAIT_S)
             check_every_node(cluster, recorder, done)
             orders.write_and_check()
