@@ -9,7 +9,10 @@ import pytest
 from packaging.requirements import Requirement
 
 from csrc import build_objects
+from nodedb_node.membership import levels
 from nodedb_node.transport import pyquic
+from tools import release
+from tools.support import roots
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -90,3 +93,12 @@ def test_a_warning_fails_only_the_strict_build(tmp_path: Path, monkeypatch: pyte
 def test_the_extra_all_has_every_engine() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     assert Requirement(*extras["all"]).extras == set(extras) - {"all", "test"}
+
+
+def test_a_release_is_refused_until_its_level_is_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(roots, "create_bare_system")
+    monkeypatch.setattr(release, "RELEASED_LEVEL", levels.OWN - 1)
+    with pytest.raises(roots.Failed, match="RELEASED_LEVEL"):
+        release.build()
+    monkeypatch.setattr(release, "RELEASED_LEVEL", levels.OWN)
+    release.require_released_level()

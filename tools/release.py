@@ -7,8 +7,10 @@ import sys
 from pathlib import Path
 
 from csrc.setup_headers import REQUIRED
+from nodedb_node.membership import levels
 from tools import client_wheel
 from tools.support import roots, trial
+from tools.support.released import RELEASED_LEVEL
 
 DIST = roots.CHECKOUT / "dist"
 OPTIONAL = ("libngtcp2-dev", "libngtcp2-crypto-gnutls-dev", "libgnutls28-dev", "libibverbs-dev")
@@ -30,8 +32,18 @@ READ_ARRAY = """import sys, zarr; from nodedb_node.arrays import Store
 assert zarr.open_array(Store(sys.argv[1], "cells"))[:].tolist() == [1, 2, 3, 4]"""
 
 
+def require_released_level() -> None:
+    """Refuses to publish an apply level to which the tests would still let commands be added."""
+    if RELEASED_LEVEL != levels.OWN:
+        raise roots.Failed(
+            f"this build has apply level {levels.OWN}, but RELEASED_LEVEL is {RELEASED_LEVEL}: "
+            "update tools/support/released.py"
+        )
+
+
 def build() -> Path:
     """Fills dist/ and returns the wheel's path. The wheel is built from the sdist, which tests that too."""
+    require_released_level()
     root = roots.create_bare_system(12, "release-build")
     root.install("gcc", "libc6-dev", "python3-dev", "python3-venv", *(package for _, package in REQUIRED), *OPTIONAL)
     root.install("xz-utils")

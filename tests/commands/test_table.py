@@ -5,6 +5,7 @@ from pathlib import Path
 from nodedb_node._native import ffi, lib
 from nodedb_node.membership import levels
 from tools.docs import commands
+from tools.support.released import RELEASED_C_COMMANDS, RELEASED_LEVEL
 from workers.commands import table
 from workers.commands.events import EVENTS, EventClass, Trigger
 from workers.commands.row import Flag
@@ -31,7 +32,6 @@ from workers.frontend.handlers import (
 )
 
 REPO = Path(__file__).resolve().parents[2]
-RELEASED_LEVEL, RELEASED_C_COMMANDS = 12, 333  # of the latest release
 
 
 def test_ids_and_levels_are_never_changed_or_used_again() -> None:
@@ -103,7 +103,7 @@ def test_commands_of_later_versions_wait_for_all_nodes() -> None:
     """A new C command must not inherit its family's level, because released versions claim to know that level."""
     released = [row for row in table.ROWS if row.function and row.level <= RELEASED_LEVEL]
     assert len(released) == RELEASED_C_COMMANDS, f"give each new C command level={RELEASED_LEVEL + 1}"
-    assert levels.OWN in (RELEASED_LEVEL, RELEASED_LEVEL + 1), "update the two constants after a release"
+    assert levels.OWN in (RELEASED_LEVEL, RELEASED_LEVEL + 1), "a release raises the level by one at most"
     assert all(1 <= row.level <= levels.OWN for row in table.ROWS)
 
 
