@@ -18,6 +18,7 @@ from tests.process.node import ROOT, Node
 from tests.process.postgresql import postgresql
 from tests.process.test_postgresql import again, connected
 from tests.sql import damaged_texts
+from tests.sql.random_orders import OrderScript
 from tests.sql.random_ranges import range_scripts
 from tests.sql.random_tables import Script, Statement, numeric_script
 
@@ -458,6 +459,14 @@ def test_random_tables_behave_the_same(servers: list[str], seed: int) -> None:
 def test_random_ranges_of_ordered_indexes_have_the_same_rows(servers: list[str], seed: int) -> None:
     for script in range_scripts(seed, 90):
         assert differences(servers, script) == {}, [one for one in script if one.startswith("CREATE")]
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+def test_random_sets_and_sequence_calls_have_the_same_order(servers: list[str], seed: int) -> None:
+    found = differences(servers, [*OrderScript(seed).statements(60)])
+    report = [f"{text}\n  PostgreSQL: {pair[0]!s:.200}\n  the node: {pair[1]!s:.200}" for text, pair in found.items()]
+    if report:
+        pytest.fail("\n".join(report), pytrace=False)
 
 
 def test_binary_copy_has_the_same_bytes(servers: list[str]) -> None:

@@ -207,3 +207,18 @@ def test_a_table_beyond_memory_is_read_by_index_trimmed_and_emptied(client):
     assert client.execute("SELECT id FROM t WHERE slug IN ('s30', 's31')").fetchall() == [(31,)]
     client.execute("TRUNCATE t")
     assert client.execute("CHECK TABLE t").fetchall() == client.execute("SELECT 1 FROM t WHERE id = 7").fetchall() == []
+
+
+def test_sequences_are_called_only_for_the_returned_rows_and_in_their_order(client):
+    client.execute("CREATE TABLE t (id serial PRIMARY KEY, n int); INSERT INTO t (n) VALUES (5), (7), (6), (8)")
+    for text, wanted in (
+        ("n, nextval('t_id_seq') FROM t ORDER BY n DESC LIMIT 2", [(8, 5), (7, 6)]),
+        ("* EXCLUDE (id), nextval('t_id_seq') FROM t ORDER BY 1 LIMIT 1 OFFSET 1", [(6, 8)]),
+        ("nextval('t_id_seq'), lastval() FROM t ORDER BY n LIMIT 1 FOR UPDATE", [(9, 9)]),
+        ("drawn, drawn FROM (SELECT nextval('t_id_seq') AS drawn FROM t LIMIT 2) s", [(10, 10), (11, 11)]),
+        ("currval('t_id_seq') FROM t", [(11,)] * 4),
+    ):
+        assert client.execute(f"SELECT {text}").fetchall() == wanted, text
+    for other in ("currval('t_id_seq')", "lastval()", "COLUMNS('n') + 1"):
+        with pytest.raises(psycopg.errors.FeatureNotSupported, match="nextval"):
+            client.execute(f"SELECT nextval('t_id_seq'), {other} FROM t ORDER BY n")

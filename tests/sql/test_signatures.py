@@ -183,6 +183,7 @@ def test_an_argument_is_computed_once(cursor):
         ("b::text FROM (WITH t AS (SELECT 1::float8 AS a) SELECT * RENAME (a AS b) FROM t)", b"1"),
         ("b::text FROM (SELECT 'b' AS k, 1::float8 AS v) PIVOT (sum(v) FOR k IN ('b'))", b"1"),
         ("length([1, 2]) + cardinality(MAP {1: 2}) + ([0.0] <-> [1.0])", b"4"),
+        ("b::text FROM (WITH t AS (SELECT 1::float8 AS a) FROM (SELECT * RENAME (a AS b) FROM t))", b"1"),
         ("column_name FROM (DESCRIBE SELECT 1 AS a)", b"a"),
         ("regexp_full_match('ab', 'a.')", b"t"),
     ],

@@ -15,6 +15,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.postgres import Tree
+from workers.engines.sql.parse.stored_expressions import STATEFUL
 
 STRENGTHS = {f"LCS_FOR{one.name.replace('_', '')}": one for one in Strength}
 # A later wait policy overrides an earlier one.
@@ -105,7 +106,7 @@ def _build_key_query(select: Tree, sources: list[LockedTable], common: Tree | No
     clause."""
     query = {name: value for name, value in select.items() if not name.startswith("limit")}
     keys = [{"ResTarget": {"val": {"ColumnRef": {"fields": [{"String": {"sval": one.view}}]}}}} for one in sources]
-    query["targetList"] = [*select.get("targetList", ()), *keys]
+    query["targetList"] = [*_without_sequence_calls(select.get("targetList", [])), *keys]
     if common and "withClause" not in select:
         owners = (
             at for at, one in enumerate(common["ctes"]) if any(node is select for node in postgres.walk_nodes(one))
@@ -114,6 +115,17 @@ def _build_key_query(select: Tree, sources: list[LockedTable], common: Tree | No
             query["withClause"] = common | {"ctes": earlier}
     bounds = [select[name] for name in ("limitCount", "limitOffset") if name in select and "limitCount" in select]
     return LockingSelect(sources, postgres.deparse({"SelectStmt": query}), bounds, "sortClause" in select)
+
+
+def _without_sequence_calls(targets: list[Tree]) -> list[Tree]:
+    """Only the statement itself may draw numbers. A call for the sequence NULL has no effect."""
+    targets = copy.deepcopy(targets)
+    for call in postgres.find_nodes(targets, "FuncCall"):
+        name = call["funcname"][-1]["String"]
+        if name["sval"] in STATEFUL:
+            name["sval"] = name["sval"].replace("lastval", "currval")
+            call["args"] = [{"A_Const": {"isnull": True}}, *call.get("args", [])[1:]]
+    return targets
 
 
 def build_select_query(expressions: list[Tree]) -> str:

@@ -22,6 +22,7 @@ from workers.engines.sql.parse.scanner import (
 AFTER_DEFAULT = (",", "NOT", "NULL", "CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "REFERENCES", "DEFAULT", "GENERATED")
 VOLATILE = ("random", "uuid", "clock_timestamp", "nextval")  # substrings of the names of volatile functions
 STABLE = re.compile(r"now|today|timeofday|(statement|transaction)_timestamp|(get_)?current_\w+|(curr|last|set)val")
+STATEFUL = frozenset({"nextval", "currval", "lastval", "setval"})  # the functions of sequences
 SET_RETURNING = re.compile(  # the functions that give several rows
     r"unnest|unlist|generate_\w+|regexp_(matches|split_to_table)|\w*_(each|elements|keys)(_text)?"
 )

@@ -14,10 +14,10 @@ import pyarrow as pa
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, Tree, deparse, find_nodes, name_parts, parse, walk_nodes
 from workers.engines.sql.parse.scanner import cached_by_text, identifiers_in_text
+from workers.engines.sql.parse.stored_expressions import STATEFUL
 from workers.engines.sql.parse.with_writes import write_verb
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, MACROS
 from workers.engines.sql.rewrite.rules import LIKE
-from workers.engines.sql.run.sequence_functions import STATEFUL
 from workers.engines.sql.values.types import BY_OID
 
 TEXT_MAX = 100_000

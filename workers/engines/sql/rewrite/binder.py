@@ -48,6 +48,9 @@ from workers.engines.sql.values.scalars import number_type
 
 BOUND = "bound"
 IS_STORED = "stored"  # the field that marks a column of a table
+RELATION = "relation"  # the field for Relation.number, in an item of FROM and in the names that refer to it
+STAR_COLUMNS = "star columns"  # the field for references to the columns that a star stands for
+UNNAMED = "?column?"
 ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
 PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
 STAR_OPTIONS = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list", "columns", "expr")
@@ -63,6 +66,7 @@ class Relation(NamedTuple):
     merged: frozenset[str] = frozenset()  # columns of USING, which `*` takes from the join's left side
     is_nullable: bool = False  # an outer join may lack its row
     is_table: bool = False
+    number: int = 0  # it exceeds those of the relations that this one can see; 0 for what is not in FROM
 
 
 class Scope(NamedTuple):
@@ -145,7 +149,8 @@ class Binder:
             if (columns := self.table_columns(name, scope)) and all(kind for _, kind in columns):
                 row = build_select([_stand_in(kind, column) for column, kind in columns])
                 query = select_all(subquery_node(query))
-                query["cte_map"]["map"].append({"key": name, "value": {"query_node": row}})
+                definition = {"query_node": row, "materialized": "CTE_MATERIALIZE_DEFAULT"}
+                query["cte_map"]["map"].append({"key": name, "value": definition})
         return self._ask(query)
 
     def table_columns(self, name: str, scope: Scope) -> Columns:
@@ -176,8 +181,11 @@ class Binder:
             named = [one for one in relations if fold_case(item["relation_name"]) in ("", one.alias)]
             if any(map(item.get, STAR_OPTIONS)) or not named or not all(one.columns for one in named):
                 return ()
-            for _, columns, merged, *_ in named:
-                found += [one for one in columns if item["relation_name"] or fold_case(one[0]) not in merged]
+            item[STAR_COLUMNS] = ()  # walks of the tree do not enter a tuple
+            for alias, columns, merged, *_ in named:
+                shown = [one for one in columns if item["relation_name"] or fold_case(one[0]) not in merged]
+                item[STAR_COLUMNS] += tuple(column_ref_node(*filter(None, [alias]), name) for name, _ in shown)
+                found += shown
         return tuple(found)
 
     def bind_name(self, node: Node, scope: Scope) -> Relation | None:
@@ -186,16 +194,19 @@ class Binder:
         relations = [one for one in scope.relations if owner in ("", one.alias)]
         if owner and not relations:
             self.bind_name(struct := column_ref_node(*node["column_names"][:-1]), scope)
-            relations = [Relation(owner, self.fields(struct[BOUND]))]
+            relations = [Relation(owner, self.fields(struct[BOUND]), number=struct.get(RELATION, 0))]
         for relation in relations:
             for column, kind in relation.columns or [(name, UNRESOLVED)]:
                 if fold_case(column) == name:
                     node[BOUND], node[IS_STORED] = kind, relation.is_table
+                    node[RELATION] = relation.number
                     return None
         row = next((one for one in scope.relations if not owner and one.alias == name), None)
         fields = [_stand_in(kind or TEXT, column) for column, kind in row.columns] if row else []
         whole = build_select([column_ref_node(name)], subquery_node(build_select(fields)) | {"alias": name})
         node[BOUND] = _as_row(_first_type(self._ask(whole))) if row else UNRESOLVED
+        if row:
+            node[RELATION] = row.number
         return row
 
     def fields(self, kind: SqlType) -> Columns:

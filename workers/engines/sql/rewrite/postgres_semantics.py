@@ -18,6 +18,7 @@ import pyarrow as pa
 from workers.engines.sql.database import READ_ONLY
 from workers.engines.sql.errors import NOT_BOOLEAN, SqlError
 from workers.engines.sql.parse.duckdb_text import QUANTIFIED
+from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.syntax_tree import (
     WRITTEN,
     Node,
@@ -38,6 +39,8 @@ from workers.engines.sql.rewrite import table_functions
 from workers.engines.sql.rewrite.ambiguity import check_sort_names, result_sources
 from workers.engines.sql.rewrite.binder import (
     BOUND,
+    RELATION,
+    UNNAMED,
     Binder,
     Columns,
     Relation,
@@ -48,8 +51,10 @@ from workers.engines.sql.rewrite.binder import (
 )
 from workers.engines.sql.rewrite.bound_call import expand
 from workers.engines.sql.rewrite.calls import NATIVE, CallRewriter
+from workers.engines.sql.rewrite.element_order import ElementOrder
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
+from workers.engines.sql.rewrite.late_calls import postpone_calls
 from workers.engines.sql.rewrite.numeric_semantics import exact_constant, recursive_type, wide_common_type
 from workers.engines.sql.rewrite.ordering import (
     has_own_order,
@@ -84,7 +89,6 @@ EQUALITIES = {f"COMPARE_{name}" for name in ("EQUAL", "NOTEQUAL", "IN", "NOT_IN"
 CATEGORIES = dict.fromkeys((Family.INTEGER, Family.NUMERIC, Family.FLOAT), "number")
 CATEGORIES |= {Family.TEXT: "text", Family.BOOLEAN: "boolean"}
 T = TypeVar("T")
-UNNAMED = "?column?"
 OPERATOR_NAMES = {"OPERATOR_COALESCE": "coalesce", "ARRAY_CONSTRUCTOR": "array"}
 FUNCTION_NAMES = {"count_star": "count", "list_value": "array", "trim": "btrim"}
 CONDITIONS = ("where_clause", "having", "condition", "filter", "filter_expr", "when_expr")  # fields of nodes
@@ -99,6 +103,7 @@ class QueryContext(NamedTuple):
     now: datetime | None = None  # when the transaction began
     is_strict: bool = False  # it refuses mixed types that a default or a check of an earlier version may have
     is_catalog: bool = False
+    row_keys: Mapping[str, tuple[str, ...]] = {}  # the columns that identify a row, by its table's folded name
 
 
 class Rewriter:
@@ -111,6 +116,7 @@ class Rewriter:
         self.calls = CallRewriter(self._binder, context.enums)
         self._now = now
         self._root: Node | None = None
+        self._reads_catalog = False
 
     def bind_statement(self, query: Node) -> Columns:
         """Binds the outermost query. Its client gets rows as their text."""
@@ -121,6 +127,10 @@ class Rewriter:
             for one in kinds
         ]
         _cast_columns(query, families, self.calls.convert)
+        if not self._reads_catalog:
+            for select in [node for node in walk_nodes(query) if node.get("type") == "SELECT_NODE"]:
+                postpone_calls(select, self._binder)
+            ElementOrder(self._binder, self._context.row_keys).keep(query)
         return tuple(query[BOUND])
 
     def bind_query(self, query: Node, scope: Scope) -> Columns:
@@ -245,7 +255,10 @@ class Rewriter:
         columns = columns or self._binder.ask_columns(select_all(source), scope)
         columns = as_table_columns(columns, source.get("column_name_alias", ()))
         is_table = source["type"] == "BASE_TABLE" and name not in scope.ctes
-        return [Relation(fold_case(source["alias"]) or name, columns, is_table=is_table)]
+        self._reads_catalog |= is_table and self._context.is_catalog
+        source[BOUND] = columns
+        source[RELATION] = 1 + max((one.number for one in scope.relations), default=0)
+        return [Relation(fold_case(source["alias"]) or name, columns, is_table=is_table, number=source[RELATION])]
 
     def _bind_join(self, join: Node, scope: Scope) -> list[Relation]:
         left, kind = self._bind_source(join["left"], scope), join["join_type"]

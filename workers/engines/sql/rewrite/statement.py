@@ -36,7 +36,8 @@ from workers.engines.sql.parse.syntax_tree import (
     replace_node,
     string_node,
 )
-from workers.engines.sql.rewrite.postgres_semantics import UNNAMED, QueryContext, Rewriter, column_names
+from workers.engines.sql.rewrite.binder import UNNAMED
+from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
 from workers.engines.sql.rewrite.sql_type import (
     INET,
     JSONB,
@@ -123,6 +124,7 @@ def prepare_query(
     schemas = [(name, schema.serialize().to_pybytes()) for name, schema in tables.items()]
     nulls = bytes(one is None for one in parameters)
     key = text, nulls, dialect, context.is_strict, context.is_catalog, *schemas, *context.enums.items()
+    key += tuple(context.row_keys.items())
     values = [(context.now or datetime.now(UTC)).isoformat(), *(one or "" for one in parameters)]
     for found, template in (variants := _prepared.get(key, [])):
         if (query := template.fill(values)) is not None:

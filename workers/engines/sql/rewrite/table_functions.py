@@ -19,6 +19,7 @@ from workers.engines.sql.parse.syntax_tree import (
 )
 from workers.engines.sql.rewrite.grouping import from_clause_items
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
+from workers.engines.sql.rewrite.positions import ordinals_of
 
 
 def as_subquery(source: Node) -> Node | None:
@@ -33,8 +34,7 @@ def as_subquery(source: Node) -> Node | None:
     else:
         return None
     if source.get("with_ordinality") == "WITH_ORDINALITY":
-        longest = function_call_node("greatest", *(function_call_node("len", one) for one in arrays))
-        picked.append(fill_template("unnest(generate_series(1, x)) AS ordinality", x=longest))
+        picked.append(ordinals_of(arrays) | {"alias": "ordinality"})
     return subquery_node(build_select(picked), source["column_name_alias"])
 
 

@@ -44,7 +44,12 @@ from workers.engines.sql.run.sequence_functions import register_sequence_functio
 from workers.engines.sql.schema.table import Table, enum_labels_by_name
 from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.values.ordered_keys import KeyRange
-from workers.engines.sql.values.result_types import empty_table, extension_types, with_declared_types
+from workers.engines.sql.values.result_types import (
+    empty_table,
+    extension_types,
+    primary_key_columns,
+    with_declared_types,
+)
 from workers.engines.sql.values.storing import Texts, to_arrow
 from workers.engines.sql.wire import DUCKDB, Dialect, Fragment, Input, Visible
 from workers.sidecar.link import Refused
@@ -207,7 +212,11 @@ class Query:
         for name, view, table in self._views_with_tables():
             schemas[name] = pa.schema([*schemas[table.name], *[pa.field(name, pa.string())] * view.shows_key])
         with self._open_duckdb_cursor() as cursor:
-            context = QueryContext(schemas, enum_labels_by_name(self._visible.tables), self.now, self.is_strict)
+            enums = enum_labels_by_name(self._visible.tables)
+            row_keys = {fold_case(table.name): _identifying_columns(table) for table in tables}
+            row_keys |= dict.fromkeys(map(fold_case, self.local), ())
+            row_keys |= {TARGET: (self.target.key_column,)} if self.target else {}
+            context = QueryContext(schemas, enums, self.now, self.is_strict, row_keys=row_keys)
             return prepare_query(cursor, self._text, self._parameters, self._dialect, context)
 
     def _plan_reads(self, text: str, tables: list[Table]) -> list[TableRead]:
@@ -360,6 +369,13 @@ class Query:
             took_ms, moved = (time.monotonic() - begun) * 1000, self._exchange.moved
             steps.append(("analyzed", f"{found.num_rows} rows of {moved} bytes of partials in {took_ms:.0f} ms"))
         return pa.table([*zip(*steps, strict=True)], ["explain_key", "explain_value"])
+
+
+def _identifying_columns(table: Table) -> tuple[str, ...]:
+    """There are none in an owned table without a primary key."""
+    if table.is_owned:
+        return tuple(primary_key_columns(table))
+    return (table.key_column,) if table.is_kept_in_memory else (table.key_column, "ts")
 
 
 def _describe_placement(one: Input) -> str:

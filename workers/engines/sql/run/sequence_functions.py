@@ -12,12 +12,12 @@ import duckdb
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.stored_expressions import relation_name
 
 # Takes a function's name with its arguments, and the number of calls.
 Handler = Callable[[list[str], int], Coroutine[Any, Any, list[str | None]]]
 T = TypeVar("T")
 
-STATEFUL = {"nextval", "currval", "lastval", "setval"}
 MACROS = """CREATE TYPE regclass AS VARCHAR;
 CREATE MACRO nextval(s) AS sequence_call(['nextval', s::VARCHAR])::BIGINT;
 CREATE MACRO currval(s) AS sequence_call(['currval', s::VARCHAR])::BIGINT;
@@ -33,6 +33,8 @@ class SequenceCallBridge:
     def __init__(self, handler: Handler, timeout_s: float) -> None:
         self._handler, self._loop, self._timeout_s = handler, asyncio.get_running_loop(), timeout_s
         self._error: SqlError | None = None  # the original error, of which duckdb keeps only the text
+        self._changed = set[str]()  # the sequences that a call has changed for several rows at once
+        self._read = set[str]()  # those that one has read for several rows; lastval reads ""
 
     def run(self, work: Callable[[], T]) -> T:
         token = CALLER.set(self)
@@ -44,6 +46,8 @@ class SequenceCallBridge:
             CALLER.reset(token)
 
     def call(self, words: list[str], count: int) -> list[str | None]:
+        if count > 1:
+            self._check_batch(*words[:2])
         future = asyncio.run_coroutine_threadsafe(self._handler(words, count), self._loop)
         try:
             return future.result(self._timeout_s)
@@ -52,6 +56,18 @@ class SequenceCallBridge:
             raise
         finally:
             future.cancel()
+
+    def _check_batch(self, function: str, sequence: str = "") -> None:
+        """duckdb finishes one call for many rows before the next call, so all rows would read the same number."""
+        name = sequence and relation_name(sequence)
+        if function == "nextval":
+            self._changed |= {name, ""}
+        elif function in ("currval", "lastval"):
+            self._read.add(name)
+        if self._changed & self._read:
+            message = "currval and lastval are not supported beside nextval for several rows"
+            self._error = SqlError("0A000", message, "call nextval in a subquery, and use its column twice")
+            raise self._error
 
 
 CALLER = ContextVar[SequenceCallBridge]("caller")

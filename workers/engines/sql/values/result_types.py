@@ -31,9 +31,14 @@ def declared_type(column: Column) -> str:
     return column.type if column.type in (JSON, JSONB, INET) else ""
 
 
+def primary_key_columns(table: Table) -> list[str]:
+    return next((one.columns for one in table.indexes if one.purpose == PRIMARY and one.is_ready), [])
+
+
 def field_metadata(table: Table) -> dict[str, dict[bytes, str]]:
     """Returns the Arrow metadata of a table's columns, by name."""
-    found, key = {}, next((one.columns for one in table.indexes if one.purpose == PRIMARY and one.is_ready), [])
+    found = {}
+    key = primary_key_columns(table)
     for column in table.columns:
         notes = {DECLARED: declared_type(column), IN_PRIMARY_KEY: "yes" * (column.name in key)}
         notes[LABELS] = json.dumps(column.labels) if column.labels else ""
