@@ -97,10 +97,18 @@ def _respell_quantified_like(statement: Statement, node: Tree, sign: str) -> Ite
 
 
 def _respell_type(statement: Statement, kind: Tree) -> Iterator[Edit]:
-    """duckdb has other default sizes, and keeps the precision of a time only after a quoted name."""
+    """duckdb has other default sizes, takes char for varchar, and keeps a time's precision only after a quoted name."""
     at, name = statement.token_index_at(kind["location"]), name_parts(kind["names"])[-1]
     tokens, word = statement.tokens, statement.keyword_at
-    if word(at + 1) != "(":
+    first_word = "" if "arrayBounds" in kind else tokens[at].text.upper()
+    if name == "bpchar" and first_word in ("CHAR", "CHARACTER", "NCHAR", "NATIONAL"):
+        last = at + (first_word == "NATIONAL")
+        size = "(1)" * ("typmods" in kind and word(last + 1) != "(")
+        yield Edit(tokens[at].start, tokens[last].end, f' "bpchar"{size} ')
+    elif first_word == "INTERVAL" and "typmods" in kind and word(at - 1) in ("::", "AS"):
+        modifiers = [str(constant_kind_and_text(one)[1]) for one in find_nodes(kind, "A_Const")]
+        yield _respell_interval(statement, at, modifiers)
+    elif word(at + 1) != "(":
         if tokens[at].text.lower() == "float":
             yield _replace(tokens[at], "float8")
         elif tokens[at].text.lower() in ("char", "character") and name == "bpchar" and "typmods" in kind:
@@ -109,6 +117,14 @@ def _respell_type(statement: Statement, kind: Tree) -> Iterator[Edit]:
         yield _replace(tokens[at], f'"{name}"')
         if (word(at + 5), word(at + 6)) == ("TIME", "ZONE") and word(at + 4) in ("WITH", "WITHOUT"):
             yield Edit(tokens[at + 4].start, tokens[at + 6].end, "")
+
+
+def _respell_interval(statement: Statement, first: int, modifiers: list[str]) -> Edit:
+    """duckdb's parser drops the fields, so the type gets PostgreSQL's numbers for them and for its precision."""
+    last = first + (statement.keyword_at(first + 1) != "(")
+    last += 2 * (statement.keyword_at(last + 1) == "TO")
+    last += 3 * (len(modifiers) > 1)
+    return Edit(statement.tokens[first].start, statement.tokens[last].end, f' "interval"({", ".join(modifiers)}) ')
 
 
 def _respell_tokens(statement: Statement) -> Iterator[Edit]:

@@ -27,6 +27,7 @@ CLOSED: dict[str, str | bool | int | float | list[str]] = {
     "temp_directory": "",
 }
 WRITTEN = "written"  # the field for the name of a call, if the parser has given it another
+IS_LATERAL = "lateral"  # the field for a subquery's keyword LATERAL, which the parser drops
 TEXT_MAX = 16_384  # a longer statement is not analysed
 
 

@@ -14,6 +14,7 @@ import duckdb
 import msgspec
 import pyarrow as pa
 
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.syntax_tree import (
     Node,
@@ -67,6 +68,7 @@ class Relation(NamedTuple):
     is_nullable: bool = False  # an outer join may lack its row
     is_table: bool = False
     number: int = 0  # it exceeds those of the relations that this one can see; 0 for what is not in FROM
+    is_hidden: bool = False  # it precedes a subquery without LATERAL, so only duckdb lets that use it
 
 
 class Scope(NamedTuple):
@@ -113,6 +115,20 @@ def _first_type(columns: Columns) -> SqlType:
 
 def _as_row(kind: SqlType) -> SqlType:
     return kind.with_base("ROW") if kind.base == "STRUCT" else kind
+
+
+def _pass_hidden_relations(column: Node, relations: list[Relation]) -> list[Relation]:
+    """Qualifies a column of an outer query that duckdb would find in a hidden relation. Raises SqlError."""
+    name = column["column_names"][-1]
+    holders = [one for one in relations if any(fold_case(own) == fold_case(name) for own, _ in one.columns)]
+    meant = next((one for one in holders if not one.is_hidden), None)
+    if meant is None or meant is holders[0]:
+        return relations
+    if not meant.alias or any(one.alias == meant.alias for one in holders[: holders.index(meant)]):
+        message = f'"{name}" of an outer query is hidden by another item of FROM'
+        raise SqlError("0A000", message, "give the tables different aliases")
+    column["column_names"] = [meant.alias, name]
+    return [meant]
 
 
 class Binder:
@@ -192,6 +208,8 @@ class Binder:
         """Types a column, a field of one, or a whole row. For a row, it returns its relation."""
         *_, owner, name = "", *map(fold_case, node["column_names"])
         relations = [one for one in scope.relations if owner in ("", one.alias)]
+        if any(one.is_hidden for one in relations):
+            relations = _pass_hidden_relations(node, relations)
         if owner and not relations:
             self.bind_name(struct := column_ref_node(*node["column_names"][:-1]), scope)
             relations = [Relation(owner, self.fields(struct[BOUND]), number=struct.get(RELATION, 0))]
@@ -223,7 +241,7 @@ class Binder:
         """The type that a cast names."""
         if (name := kind.get("type_name", "").upper()) == "LIST":
             return self.named_type(kind["children"][0]).array
-        if name in ("JSONB", "VARCHAR", *INTEGERS):
+        if name in ("JSONB", "VARCHAR", "BPCHAR", *INTEGERS):
             return SqlType(name)
         return self._ask_type(_stand_in(TEXT) | {"type_expr": self._on_stand_ins(kind)})
 

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.duckdb_text import ROUNDED_TYPES
 from workers.engines.sql.parse.syntax_tree import (
     Node,
+    arguments_of,
     cast_node,
     column_ref_node,
     fill_template,
+    find_expressions,
     function_call_node,
     inspect_constant,
     integer_node,
     is_string_constant,
     replace_node,
+    string_node,
 )
 from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to
 from workers.engines.sql.rewrite.bound_call import Call, JsonPath, expand
@@ -27,6 +31,7 @@ from workers.engines.sql.rewrite.rules import RULES, search_by_pattern
 from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Signature, families_of, resolve
 from workers.engines.sql.rewrite.sql_type import (
     BOOLEAN,
+    BPCHAR,
     DOUBLE,
     INET,
     JSON,
@@ -42,13 +47,27 @@ from workers.engines.sql.rewrite.sql_type import (
 )
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 
+CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
 NATIVE = "native"  # the field for the position of duckdb's own call, in a node that converts its result
+TRIMMED = "trimmed"  # the field that marks a cast to char(n), whose value lacks trailing spaces as a column's does
+SEES_PADDING = re.compile(r"!?~~.*|regexp_like|similar_to|octet_length|concat.*|format|to_jsonb?|jsonb?_build_.*")
+
+
+def _cast_with_modifiers(text: Node, name: str, modifiers: list[str]) -> Node:
+    """A cast to char(n), or to an interval with fields. Raises SqlError."""
+    if name == "interval":
+        return cast_to(text_operation_node("interval fields", text, *map(string_node, modifiers)), FAMILY_TYPES[name])
+    if not (length := modifiers[0]).isdecimal() or not 0 < int(length) <= CHARS_MAX:
+        raise SqlError("22023", f"the length of char must be between 1 and {CHARS_MAX}")
+    value = fill_template("rtrim(left(x, y), ' ')", x=text, y=integer_node(int(length)))
+    return value | {BOUND: SqlType(BPCHAR.base, length), TRIMMED: True}
 
 
 class CallRewriter:
     """Rewrites the expressions of one statement whose operands are bound. Methods raise SqlError."""
 
-    def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]]) -> None:
+    def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], is_stored: bool) -> None:
+        self.is_stored = is_stored
         self.binder, self._type_of, self._enums = binder, binder.type_of, enums
         self.parameter_types = dict[int, SqlType]()  # what their contexts expect
         self.extractions = list[tuple[Node, JsonPath]]()
@@ -106,11 +125,18 @@ class CallRewriter:
             element["children"] = [*map(integer_node, sizes)]
         if name in ROUNDED_TYPES and element is target and target["children"]:
             return function_call_node("round_time", self.rewrite_cast(cast_node(value, name)), *target["children"])
+        if name in ("bpchar", "interval") and element is target and target["children"]:
+            text = self.rewrite_cast(cast_node(value, "VARCHAR"))
+            return _cast_with_modifiers(
+                text, name, [str(one.get("literal", {}).get("text")) for one in target["children"]]
+            )
         if name == "inet":
             return self._cast_to_inet(value, INET if element is target else INET.array)
         if name in self._enums:
             enum = enum_type(self._enums[name])
             node = cast_to(value, enum if element is target else enum.array)
+        if 0 < (kind := self._type_of(node)).dimensions < own.dimensions:  # any array type takes any dimensions
+            node = cast_to(value, SqlType(kind.base, kind.modifiers, own.bounds))
         if (kind := self._type_of(node)).family is Family.NUMERIC and own == UNTYPED:
             return node  # the cast may round a string of any length
         node = node | {"child": value if node["try_cast"] else self._before_cast(value, kind)}
@@ -126,6 +152,8 @@ class CallRewriter:
         return expand("list_transform(x, lambda one: text_operation('inet', [one]))", [value]) | {BOUND: kind}
 
     def rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
+        if name == "row" or SEES_PADDING.fullmatch(name):
+            self.restore_spaces(arguments, pads=name != "row")
         kinds, found = tuple(map(self._type_of, arguments)), None
         known = next((kind for kind in kinds if kind != UNTYPED), UNTYPED)
         # Beside an operator, a string is first tried as the other operand's type. Clients subtract intervals, though.
@@ -149,6 +177,15 @@ class CallRewriter:
             return self._implement(signature, node, arguments)
         self._native_calls.append(dict(node))
         return {NATIVE: len(self._native_calls) - 1} | self._implement(signature, node, arguments)
+
+    def restore_spaces(self, values: Sequence[Node], pads: bool) -> None:
+        """Pads the casts to char(n) among some values. In an array or a row, which compare by bytes, a constant only
+        gets its own spaces back. So does any value in a stored expression, which may rely on that."""
+        for cast in (one for one in values if TRIMMED in one):
+            if pads and not self.is_stored:
+                replace_node(cast, fill_template(f"rpad(x, {cast[BOUND].modifiers}, ' ')", x=cast) | {BOUND: BPCHAR})
+            elif self.is_stored or not find_expressions(cast, "COLUMN_REF"):
+                replace_node(cast, arguments_of(cast)[0] | {BOUND: BPCHAR})
 
     def restore_native_calls(self, values: Sequence[Node]) -> None:
         """Gives these values the types of duckdb's own functions, which a stored expression may depend on: in

@@ -22,7 +22,8 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
     without_casts,
 )
-from workers.engines.sql.rewrite import json_values, patterns, wide_numerics
+from workers.engines.sql.rewrite import json_texts, json_values, patterns, wide_numerics
+from workers.engines.sql.rewrite.interval_fields import parse_with_fields
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import DIGITS_MAX
@@ -107,6 +108,7 @@ def register_functions(db: duckdb.DuckDBPyConnection) -> None:
     create: Any = partial(db.create_function, **options)
     create("text_operation", _by_name(TEXT_OPERATIONS, str), ["VARCHAR", "VARCHAR[]"])
     create("json_operation", _by_name(json_values.OPERATIONS, json_value), ["VARCHAR", "VARCHAR[]"])
+    create("json_text_operation", _by_name(json_texts.OPERATIONS, str), ["VARCHAR", "VARCHAR[]"])
     create("match_batch", patterns.match_batch, ["VARCHAR", "VARCHAR"], return_type="BOOLEAN", null_handling="default")
     for name, kind in PRINTED.items():
         create(name, lambda values: pa.array(column_values_as_text(values), pa.string()), [kind])
@@ -183,6 +185,7 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "inet key": lambda text: parse_address(text).sort_key,
     "network": lambda text: parse_address(text).network,
     "interval": lambda text: INTERVAL_TEXT.format(*parse_interval(text)),
+    "interval fields": lambda text, *numbers: INTERVAL_TEXT.format(*parse_with_fields(text, *map(int, numbers))),
     "divide": lambda text, by: INTERVAL_TEXT.format(*divide_interval(parse_interval(text), float(by))),
     "zone": zone_in_expression,
     "jsonb": jsonb_text,

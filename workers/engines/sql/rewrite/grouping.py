@@ -16,6 +16,10 @@ def add_dependent_columns(query: Node, tables: Mapping[str, pa.Schema]) -> None:
     grouped = set[tuple[str, ...]].intersection(
         *({_column_name(groups[place], query) for place in one} for one in sets)
     )
+    listed = {_column_name(one, query) for one in groups}  # a set that lacks one of these shows it as NULL
+    stored = {(fold_case(name),) for schema in tables.values() for name in schema.names}
+    aliases = listed - stored
+    listed |= {_column_name(one, query) for one in query["select_list"] if (fold_case(one["alias"]),) in aliases}
     clauses, count = [query[name] for name in ("select_list", "having", "modifiers")], len(groups)
     used = {_column_name(one, query) for one in find_expressions(clauses, "COLUMN_REF")}
     used |= {(fold_case(one["relation_name"]),) for one in find_expressions(query["select_list"], "STAR")}
@@ -29,7 +33,7 @@ def add_dependent_columns(query: Node, tables: Mapping[str, pa.Schema]) -> None:
         spellings = {one.name: {(fold_case(one.name),), (alias, fold_case(one.name))} for one in fields}
         key = [one.name for one in fields if IN_PRIMARY_KEY in (one.metadata or ())]
         if key and all(spellings[name] & grouped for name in key):
-            wanted = (name for name, own in spellings.items() if used & {*own, (alias,), ("",)} and not own & grouped)
+            wanted = (name for name, own in spellings.items() if used & {*own, (alias,), ("",)} and not own & listed)
             groups += [column_ref_node(alias, name) for name in wanted]
     for one in sets:
         one += range(count, len(groups))

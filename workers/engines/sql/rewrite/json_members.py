@@ -99,7 +99,9 @@ def _gives_text(call: Call) -> bool:
 
 
 def _extract_in_python(call: Call, steps: Node) -> Node:
-    return json_operation_node("#>>" if _gives_text(call) else "#>", call.arguments[0], to_json(steps))
+    sign = "#>>" if _gives_text(call) else "#>"
+    keeps_spelling = call.kinds[0] == JSON and not call.name.startswith("jsonb")
+    return json_operation_node(sign, call.arguments[0], to_json(steps), keeps_spelling=keeps_spelling)
 
 
 def _path_text(path: JsonPath) -> str:

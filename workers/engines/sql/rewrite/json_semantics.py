@@ -34,6 +34,7 @@ SETS = {  # functions that return rows: the name, operation and type of each col
     "array_elements_text": [("value", "elements as text", TEXT)],
     "object_keys": [("", "keys", TEXT)],
     "each": [("key", "keys", TEXT), ("value", "members", JSON)],
+    "json_each": [("key", "keys or positions", TEXT), ("value", "members", JSON)],
     "each_text": [("key", "keys", TEXT), ("value", "members as text", TEXT)],
 }
 FLOAT = "CASE WHEN isfinite(x) THEN float8_text(x::VARCHAR::DOUBLE) ELSE to_json(float8_text(x))::VARCHAR END"
@@ -52,25 +53,26 @@ def to_json(value: Node) -> Node:
     return function_call_node("to_json", value)
 
 
-def json_operation_node(name: str, *operands: Node) -> Node:
-    """Builds a call of an operation in json_values.py, which gives text."""
+def json_operation_node(name: str, *operands: Node, keeps_spelling: bool = False) -> Node:
+    """Builds a call of an operation in json_values.py, or in json_texts.py if it keeps the spelling. It gives text."""
+    function = "json_text_operation" if keeps_spelling else "json_operation"
     texts = function_call_node("list_value", *(cast_node(dict(one), "VARCHAR") for one in operands))
-    return function_call_node("json_operation", string_node(name), texts) | {BOUND: TEXT}
+    return function_call_node(function, string_node(name), texts) | {BOUND: TEXT}
 
 
 def set_returning_function_columns(call: Node) -> list[Node]:
     """The selected expressions that give the rows of a function in SETS; none for other functions."""
     family, _, name = (whole := call["function_name"].lower()).partition("_")
-    # duckdb has its own json_each.
-    if family not in ("json", "jsonb") or len(call["arguments"]) != 1 or whole == "json_each":
+    if family not in ("json", "jsonb") or len(call["arguments"]) != 1:
         return []
     value = call["arguments"][0]["expression"]
     value = json_operation_node("jsonb", value) if family == "jsonb" and is_string_constant(value) else value
+    value = cast_to(value, JSON) if whole == "json_each" else value  # duckdb's takes structs too
+    operation = partial(json_operation_node, keeps_spelling=family == "json")
     rows = partial(fill_template, """unnest(from_json(x, '["VARCHAR"]'))""")
     return [
-        cast_to(rows(x=json_operation_node(part, value)), JSONB if (kind, family) == (JSON, "jsonb") else kind)
-        | {"alias": alias}
-        for alias, part, kind in SETS.get(name, ())
+        cast_to(rows(x=operation(part, value)), JSONB if (kind, family) == (JSON, "jsonb") else kind) | {"alias": alias}
+        for alias, part, kind in SETS.get(whole) or SETS.get(name, [])
     ]
 
 

@@ -29,14 +29,14 @@ def _as_text(value: Any) -> str | None:
     return value if value is None or isinstance(value, str) else _as_json(value)
 
 
-def _require_type(value: Any, *kinds: type) -> Any:
+def require_type(value: Any, *kinds: type) -> Any:
     if not isinstance(value, kinds):
         wanted = " or ".join(TYPE_NAMES[kind] for kind in kinds)
         raise SqlError("22023", f"this operation needs a JSON {wanted}, not a value of type {TYPE_NAMES[type(value)]}")
     return value
 
 
-def _array_index(array: list[Any], step: str | None) -> int | None:
+def array_index(array: list[Any], step: str | None) -> int | None:
     """Converts a path step to an array index, or None if it is no integer. A negative step counts from the end."""
     if step is None or not step.isascii() or not step.lstrip().removeprefix("-").removeprefix("+").isdecimal():
         return None
@@ -46,7 +46,7 @@ def _array_index(array: list[Any], step: str | None) -> int | None:
 def _get_path(value: Any, path: Path) -> Any:
     for step in path:
         if isinstance(value, list):
-            place = _array_index(value, step)
+            place = array_index(value, step)
             value = value[place] if place is not None and 0 <= place < len(value) else ABSENT
         else:
             value = value.get(step, ABSENT) if isinstance(value, dict) else ABSENT
@@ -65,7 +65,7 @@ def _replace_path(value: Any, path: Path, new: Any, creates: bool) -> Any:
         return {key: one for key, one in changed.items() if one is not ABSENT}
     if not isinstance(value, list):
         return value
-    if (place := _array_index(value, step)) is None:
+    if (place := array_index(value, step)) is None:
         raise SqlError("22P02", f'a path element is not an integer: "{step[:64]}"')
     if 0 <= place < len(value):
         element = _replace_path(value[place], rest, new, creates) if rest else new
@@ -74,15 +74,15 @@ def _replace_path(value: Any, path: Path, new: Any, creates: bool) -> Any:
 
 
 def _jsonb_set(value: Any, path: Path, new: Any, creates: bool = True) -> str | None:
-    return _as_json(_replace_path(_require_type(value, dict, list), path, new, creates))
+    return _as_json(_replace_path(require_type(value, dict, list), path, new, creates))
 
 
 def _remove_members(value: Any, removed: Any) -> Any:
     """Returns a copy without an array position, a key or a list of keys."""
     if isinstance(removed, Decimal):
-        return _replace_path(_require_type(value, list), [str(removed)], ABSENT, False)
+        return _replace_path(require_type(value, list), [str(removed)], ABSENT, False)
     keys = _as_list(removed)
-    if isinstance(_require_type(value, dict, list), dict):
+    if isinstance(require_type(value, dict, list), dict):
         return {key: one for key, one in value.items() if key not in keys}
     return [one for one in value if not (isinstance(one, str) and one in keys)]
 
@@ -156,11 +156,11 @@ OPERATIONS: dict[str, Callable[..., str | None]] = {
     "?&": lambda value, keys: str(all(_has_key(value, key) for key in keys if key is not None)),
     "set": _jsonb_set,
     "typeof": lambda value: TYPE_NAMES[type(value)],
-    "array_length": lambda value: str(len(_require_type(value, list))),
+    "array_length": lambda value: str(len(require_type(value, list))),
     "strip_nulls": lambda value: _as_json(_without_nulls(value)),
-    "keys": lambda value: json.dumps([*_require_type(value, dict)]),
-    "members": lambda value: json.dumps([*map(_as_json, _require_type(value, dict).values())]),
-    "members as text": lambda value: json.dumps([*map(_as_text, _require_type(value, dict).values())]),
-    "elements": lambda value: json.dumps([*map(_as_json, _require_type(value, list))]),
-    "elements as text": lambda value: json.dumps([*map(_as_text, _require_type(value, list))]),
+    "keys": lambda value: json.dumps([*require_type(value, dict)]),
+    "members": lambda value: json.dumps([*map(_as_json, require_type(value, dict).values())]),
+    "members as text": lambda value: json.dumps([*map(_as_text, require_type(value, dict).values())]),
+    "elements": lambda value: json.dumps([*map(_as_json, require_type(value, list))]),
+    "elements as text": lambda value: json.dumps([*map(_as_text, require_type(value, list))]),
 }

@@ -32,6 +32,9 @@ from workers.engines.sql.values.zones import ABBREVIATIONS, zone_in_expression
 # Times that duckdb misreads: the year is not first, or they have AM or PM.
 MISREAD = re.compile(r"^\s*\d\d?[-/ ]\d\d?[-/ ]\d|\d ?[AP]M\b", re.IGNORECASE)
 ABBREVIATED = re.compile(rf" ({'|'.join(ABBREVIATIONS)})$", re.IGNORECASE)
+# duckdb wants the era in parentheses behind the date, and otherwise takes it for a time zone.
+BEFORE_CHRIST = re.compile(r"(?i)^(\s*\d+[-/]\d+[-/]\d\d?)([^(]{0,64}?) ?BC\b")
+ERA_AFTER_DATE = r"\1 (BC)\2"
 SPACED_OFFSET = re.compile(r"(:\d\d(?:\.\d+)?) ([+-]\d\d(?::?\d\d)?)$")
 
 
@@ -54,7 +57,7 @@ def read_string(node: Node, kind: SqlType) -> Node:
             kind = _exact_decimal_type(node).array if kind.element.family is Family.NUMERIC else kind
             listed = convert_constant(node, partial(array_as_list, element=str(kind.element)))
             return cast_to(cast_to(listed, TEXT.array), kind)
-        case Family.TEXT if kind.is_padded:
+        case Family.TEXT if kind.is_padded and kind.modifiers:
             return convert_constant(node, lambda text: text.rstrip(" "))
         case Family.TEXT if kind.is_enum:
             inspect_constant(node, partial(_check_label, kind))
@@ -80,6 +83,7 @@ def _check_label(kind: SqlType, text: str) -> None:
 def _respell_time(text: str) -> str:
     if MISREAD.search(text):
         raise SqlError("22007", f'unsupported date or time format: "{text[:64]}"', "write 2026-03-01 22:00:00")
+    text = BEFORE_CHRIST.sub(ERA_AFTER_DATE, text)
     return SPACED_OFFSET.sub(r"\1\2", ABBREVIATED.sub(lambda name: f" {zone_in_expression(name[1])}", text))
 
 

@@ -20,6 +20,7 @@ from workers.engines.sql.errors import NOT_BOOLEAN, SqlError
 from workers.engines.sql.parse.duckdb_text import QUANTIFIED
 from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.syntax_tree import (
+    IS_LATERAL,
     WRITTEN,
     Node,
     arguments_of,
@@ -66,6 +67,7 @@ from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
     BOOLEAN,
+    BPCHAR,
     INET,
     INTEGER,
     REAL,
@@ -113,7 +115,7 @@ class Rewriter:
         """`now` is the constant that tells when the transaction began."""
         self._context, self._binder = context, Binder(cursor, context.tables, context.is_catalog)
         self._type_of = self._binder.type_of
-        self.calls = CallRewriter(self._binder, context.enums)
+        self.calls = CallRewriter(self._binder, context.enums, is_stored=not (context.is_strict or context.is_catalog))
         self._now = now
         self._root: Node | None = None
         self._reads_catalog = False
@@ -165,6 +167,8 @@ class Rewriter:
             add_dependent_columns(
                 query, {name: one for name, one in self._binder.tables.items() if name not in scope.ctes}
             )
+        known = [*(one.names for one in self._binder.tables.values()), *map(dict, scope.ctes.values())]
+        table_functions.keep_duckdb_json_each(query, known)
         table_functions.resolve_aliases(query)
         relations, items = self._bind_source(query["from_table"], scope), query["select_list"]
         if any(one.merged for one in relations):
@@ -222,13 +226,16 @@ class Rewriter:
                 raise SqlError("42804", f"a recursive query begins with {first} and goes on with {later}", "add a cast")
         return tuple(query["left"][BOUND])
 
-    def _bind_source(self, source: Node, scope: Scope) -> list[Relation]:
+    def _bind_source(self, source: Node, outer: Scope, earlier: Sequence[Relation] = ()) -> list[Relation]:
+        """`earlier` has the items before it in the same FROM."""
+        is_hidden = source["type"] == "SUBQUERY" and IS_LATERAL not in source
+        scope = outer.with_relations([one._replace(is_hidden=is_hidden) for one in earlier])
         name, columns = fold_case(source.get("table_name", "")), Columns()
         match source["type"]:
             case "EMPTY":
                 return []
             case "JOIN":
-                return self._bind_join(source, scope)
+                return self._bind_join(source, outer, earlier)
             case "BASE_TABLE":
                 columns = self._binder.table_columns(name, scope)
             case "SUBQUERY":
@@ -260,10 +267,11 @@ class Rewriter:
         source[RELATION] = 1 + max((one.number for one in scope.relations), default=0)
         return [Relation(fold_case(source["alias"]) or name, columns, is_table=is_table, number=source[RELATION])]
 
-    def _bind_join(self, join: Node, scope: Scope) -> list[Relation]:
-        left, kind = self._bind_source(join["left"], scope), join["join_type"]
-        right = self._bind_source(join["right"], scope.with_relations(left))
-        self._bind_parts({"condition": join["condition"]}, scope.with_relations(left + right))
+    def _bind_join(self, join: Node, outer: Scope, earlier: Sequence[Relation]) -> list[Relation]:
+        kind = join["join_type"]
+        left = self._bind_source(join["left"], outer, earlier)
+        right = self._bind_source(join["right"], outer, [*left, *earlier])
+        self._bind_parts({"condition": join["condition"]}, outer.with_relations([*left, *right, *earlier]))
         common = [name for one in left for name, _ in one.columns] if join["ref_type"] == "NATURAL" else []
         right = [one._replace(merged=one.merged.union(map(fold_case, common + join["using_columns"]))) for one in right]
         left = [one._replace(is_nullable=True) for one in left] if kind in ("RIGHT", "FULL") else left
@@ -332,6 +340,7 @@ class Rewriter:
                     replace_node(bound, expand("CASE WHEN x::BIGINT < 0 THEN 0 ELSE x::BIGINT END", [bound]))
                 node[BOUND] = array[BOUND]
             case {"type": "ARRAY_CONSTRUCTOR"} | {"function_name": "list_value"}:
+                self.calls.restore_spaces([*child_expressions(node)], pads=False)
                 self.calls.unify([*child_expressions(node)])
             case {"arguments": [text, {"expression": {"function_name": name} as marker}]} if name.startswith(
                 QUANTIFIED
@@ -376,6 +385,10 @@ class Rewriter:
         if len(found) > 1 and self._context.is_strict:
             raise SqlError("42883", f"a {found[0]} cannot be compared with a {found[1]}", "add a cast")
         kind = self.calls.read_literals(operands)
+        with_spaces = (BPCHAR, UNTYPED) if kind == BPCHAR else (BPCHAR,)
+        untrimmed = [one for one in operands if self._type_of(one) in with_spaces]
+        for one in untrimmed:
+            replace_node(one, fill_template("rtrim(x, ' ')", x=one) | {BOUND: TEXT})
         if kind == REAL and sign.endswith("_IN"):  # several constants become an array of reals
             constants = [one for one in operands[1:] if not find_expressions(one, "COLUMN_REF")]
             for one in constants if len(constants) > 1 else ():
@@ -383,7 +396,7 @@ class Rewriter:
         needs_keys = has_own_order(kind) and not ((kind.is_enum or kind == INET) and sign in EQUALITIES)
         for one in operands if needs_keys else ():
             replace_node(one, sort_key(one, kind))
-        return needs_keys or self.calls.widen_beside_reals(operands)
+        return needs_keys or bool(untrimmed) or self.calls.widen_beside_reals(operands)
 
     def _bind_quantified(self, node: Node, scope: Scope) -> None:
         """IN, ANY and ALL. The parser turns an array into a query, which would take NULL for an empty array."""

@@ -32,16 +32,20 @@ from workers.engines.sql.rewrite.functions import (
     to_number_template,
 )
 from workers.engines.sql.rewrite.json_semantics import JsonBuilder, to_json
-from workers.engines.sql.rewrite.literals import ABBREVIATED, MISREAD
+from workers.engines.sql.rewrite.literals import ABBREVIATED, BEFORE_CHRIST, ERA_AFTER_DATE, MISREAD
 from workers.engines.sql.rewrite.sql_type import DOUBLE, REAL, Family
+from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
 
 LIKE = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
 CHECKED_TIME = f"""CASE WHEN regexp_matches(x, '{MISREAD.pattern}|{ABBREVIATED.pattern}', 'i')
-    THEN error('SQLSTATE 22007: unsupported date or time format: "' || left(x, 64) || '"') ELSE x END"""
+    THEN error('SQLSTATE 22007: unsupported date or time format: "' || left(x, 64) || '"')
+    WHEN contains(lower(x), 'bc') THEN regexp_replace(x, '{BEFORE_CHRIST.pattern}', '{ERA_AFTER_DATE}') ELSE x END"""
 ROW_TEXT = "CASE WHEN x IS NOT NULL THEN '(' || array_to_string([field_text(one) FOR one IN y], ',') || ')' END"
 FRACTIONS = dict.fromkeys(("s", "sec", "secs", "second", "seconds"), "0.000001")  # of a microsecond
 FRACTIONS |= dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), "0.001")
+UNBOUNDED_FIELD = re.compile(r"epoch|julian|(iso)?years?|y|yrs?|dec.*|cent.*|millenn.*")  # infinite for infinite times
+INFINITE_FIELD = "SQLSTATE 0A000: extract from an infinite time is not supported: use date_part"
 # A pattern with more classes of Unicode is narrowed, although each row that is not ASCII then compiles its own.
 UNICODE_CLASSES_MAX = 4
 
@@ -88,6 +92,17 @@ def _separator(call: Call) -> Node:
     """A separator that is NULL counts as empty."""
     replace_node(call.arguments[1], expand("concat(y)", call.arguments))
     return call.node
+
+
+def _joined_bytes(call: Call) -> Node:
+    """duckdb joins only texts."""
+    value, separator = call.arguments
+    replace_node(value, expand("hex(x)", [value]))
+    if call.node.get("distinct"):  # it may be sorted only by its values
+        for order in call.node.get("order_bys", {}).get("orders", ()):
+            order["expression"] = value
+    replace_node(separator, expand("concat(hex(x))", [separator]))
+    return function_call_node("unhex", call.node)
 
 
 # ---- texts ----
@@ -166,7 +181,8 @@ def _group_count(call: Call) -> int:
 
 def _first_match(call: Call) -> Node:
     group = min(1, _group_count(call))
-    return search_by_pattern(f"CASE WHEN regexp_matches(x, y) THEN regexp_extract(x, y, {group}) END", call)
+    found = f"coalesce(nullif(regexp_extract(x, y, {group}), ''), regexp_extract_all(x, y, {group})[1])"
+    return search_by_pattern(f"CASE WHEN regexp_matches(x, y) THEN {found} END", call)
 
 
 def _matched_groups(call: Call) -> Node:
@@ -176,10 +192,14 @@ def _matched_groups(call: Call) -> Node:
     return search_by_pattern(f"CASE WHEN regexp_matches(x, y{flags}) THEN [{values}] END", call)
 
 
-def _split_to_table(call: Call) -> Node:
-    return function_call_node(
-        "unnest", search_by_pattern("CASE WHEN y IS NOT NULL THEN regexp_split_to_array(x, y) END", call)
-    )
+def _split(call: Call) -> Node:
+    """An empty match splits neither at an end of the text nor behind another match. NULs mark the matches."""
+    flags = "z" if call.arguments[2:] else "''"
+    marked = rf"regexp_replace(x, y, chr(0) || '\0' || chr(0), 'g' || {flags})"
+    template = rf"""CASE WHEN contains(x, chr(0)) AND y IS NOT NULL THEN regexp_split_to_array(x, y, {flags})
+        ELSE regexp_split_to_array(regexp_replace({marked}, '^\x00\x00|\x00\x00$', '', 'g'), '\x00[^\x00]*\x00') END"""
+    parts = search_by_pattern(template, call)
+    return function_call_node("unnest", parts) if call.name.endswith("table") else parts
 
 
 # ---- times ----
@@ -194,10 +214,17 @@ def _extract(call: Call) -> str:
     if part in FRACTIONS:
         value = f"date_part('us', y)::INTEGER * {FRACTIONS[part]}"
         return value if call.name == "extract" else f"({value})::DOUBLE"
+    is_moment = call.kinds[1].family in (Family.DATE, Family.TIMESTAMP, Family.TIMESTAMPTZ)
+    is_unbounded = is_moment and call.text(0) is not None and UNBOUNDED_FIELD.fullmatch(part)
+    value = "date_part(x, y)"
+    if is_unbounded and part.startswith(("y", "isoy")):  # there is no year 0
+        value = f"({value} - ({value} < 1)::INTEGER)"
     if call.name != "extract":
-        return "native::DOUBLE"
+        return f"CASE WHEN isinf(y) THEN y::VARCHAR::DOUBLE ELSE {value} END" if is_unbounded else "native::DOUBLE"
+    if is_unbounded and not call.rewriter.is_stored:
+        value = f"CASE WHEN isinf(y) THEN error('{INFINITE_FIELD}') ELSE {value} END"
     has_fraction = part in ("epoch", "julian") and call.kinds[1].family is not Family.DATE
-    return f"date_part(x, y)::DECIMAL({'24, 6' if has_fraction else '18, 0'})"
+    return f"{value}::DECIMAL({'24, 6' if has_fraction else '18, 0'})"
 
 
 def _date_trunc(call: Call) -> str:
@@ -256,6 +283,15 @@ def _build_json(call: Call) -> Node:
     return JsonBuilder(call.rewriter.binder).build(call.node, call.name, call.arguments)
 
 
+def _json_object(call: Call) -> Node:
+    """duckdb's takes a key and its value, and PostgreSQL's an array of each."""
+    pairs = zip(call.arguments, call.kinds, strict=True)
+    has_arrays = all(kind.dimensions or inspect_constant(one, is_array_literal) for one, kind in pairs)
+    if has_arrays and not call.rewriter.is_stored:
+        raise SqlError("0A000", "json_object of two arrays is not supported", "use json_build_object")
+    return call.node
+
+
 RULES: dict[str, Callable[[Call], Node | str]] = {
     "arithmetic": _exact_arithmetic,
     "array_length": _array_length,
@@ -270,6 +306,8 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "format": _format,
     "has_key": json_members.has_key,
     "interval_sum": _interval_sum,
+    "joined_bytes": _joined_bytes,
+    "json_object": _json_object,
     "jsonb_text": json_members.canonical_text,
     "like": _like,
     "matched_groups": _matched_groups,
@@ -282,7 +320,7 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "quantified_like": _quantified_like,
     "row_text": _row_text,
     "separator": _separator,
-    "split_to_table": _split_to_table,
+    "split": _split,
     "time_text": _time_text,
     "to_char": _to_char,
     "to_number": _to_number,

@@ -24,7 +24,9 @@ SIGNATURES = r"""
 ::text(row) text = @row_text
 ::text(array) text = @array_text
 ::text ::jsonb(jsonb) = @jsonb_text
-::text(int|numeric|bool|date|time|timestamp|timestamptz|uuid|text)
+::text(date|timestamp|timestamptz) text = CASE WHEN year(x) < 1 THEN replace(x::VARCHAR, ' (BC)', '') || ' BC'
+    ELSE x::VARCHAR END
+::text(int|numeric|bool|time|uuid|text)
 ::jsonb(text|json) = @python jsonb
 ::int(text) = CASE WHEN NOT regexp_full_match(x, '\s*[+-]?\d+\s*')
     THEN error('SQLSTATE 22P02: invalid input syntax for type integer: "' || left(x, 64) || '"') ELSE x END
@@ -126,8 +128,8 @@ regexp_replace(text, regex, replacement, int, int) text = postgres_regexp_replac
 regexp_replace(text, regex, replacement, int, int, flags) text = postgres_regexp_replace(x, y, z, u, v, w)
 regexp_count(text, regex, int?, flags?) int4
 regexp_instr(text, regex, int?, int?, int?, flags?) int4
-regexp_split_to_array(text, regex) texts = CASE WHEN y IS NOT NULL THEN native END
-regexp_split_to_table(text, regex) text = @split_to_table
+regexp_split_to_array(text, regex, flags?) texts = @split
+regexp_split_to_table(text, regex, flags?) text = @split
 
 md5(bytea) text
 sha256(bytea) bytea = unhex(native)
@@ -222,6 +224,7 @@ to_json to_jsonb row_to_json array_to_json json_agg jsonb_agg(any) = @build_json
 json_object_agg jsonb_object_agg(printed, any) = @build_json
 json_build_array jsonb_build_array json_build_object jsonb_build_object(any?...) = @build_json
 json_object(texts) = @refused use json_build_object
+json_object(any, any) = @json_object
 
 count(any) int
 sum(int4) int = native
@@ -243,6 +246,7 @@ ntile(int4) int4 = native
 bit_and bit_or bit_xor(int)
 bool_and bool_or every(bool) bool
 string_agg(text, text) text = @separator
+string_agg(bytea, bytea) bytea = @joined_bytes
 quantile_cont(any, any?) = @percentile
 setval(text, int, bool?) int
 uuid_generate_v4() uuid = gen_random_uuid()

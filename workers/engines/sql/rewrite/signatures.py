@@ -12,6 +12,7 @@ from workers.engines.sql.rewrite.signature_table import SIGNATURES
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
     BOOLEAN,
+    BPCHAR,
     BYTEA,
     DOUBLE,
     INTEGER,
@@ -74,6 +75,8 @@ def common_type(kinds: Iterable[SqlType]) -> SqlType:
     known = {*kinds} - {UNTYPED} or {UNTYPED}
     if len(known) == 1:
         return known.pop()
+    if all(kind.is_padded and not kind.dimensions for kind in known):
+        return BPCHAR
     return max(known, key=NUMBERS.index) if known <= {*NUMBERS} else UNRESOLVED
 
 

@@ -162,4 +162,5 @@ TEXT, BOOLEAN, BYTEA = SqlType("VARCHAR"), SqlType("BOOLEAN"), SqlType("BLOB")
 SMALLINT, INTEGER, BIGINT = map(SqlType, table.INTEGERS)
 REAL, DOUBLE = SqlType("FLOAT"), SqlType("DOUBLE")
 JSON, JSONB, INET = SqlType("JSON"), SqlType("JSONB"), SqlType("INET")
+BPCHAR = SqlType(column_types.CHAR)  # char without a length; only its values may have trailing spaces
 UNSCALED = parse_type(table.PLAIN_NUMERIC)  # a numeric that was declared without a scale

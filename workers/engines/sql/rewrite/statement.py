@@ -6,6 +6,7 @@ share. A parameter becomes a constant in the syntax tree, so its value is never 
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 from collections.abc import Hashable, Mapping, Sequence
@@ -23,6 +24,7 @@ from workers.engines.sql.parse.placeholders import Placeholder, QueryTemplate, R
 from workers.engines.sql.parse.postgres import SEVERAL, TOO_DEEP, walk_nodes
 from workers.engines.sql.parse.scanner import HAS_NUL, strip_quotes, tokens
 from workers.engines.sql.parse.syntax_tree import (
+    IS_LATERAL,
     TEXT_MAX,
     UNREAD,
     WRITTEN,
@@ -94,7 +96,7 @@ class PreparedQuery(NamedTuple):
 
 
 def _declared_type(kind: SqlType, held: pa.DataType) -> pa.DataType | None:
-    is_declared = (kind in (JSONB, INET) or kind.is_padded) and held in (pa.string(), pa.json_())
+    is_declared = (kind in (JSONB, INET) or (kind.is_padded and kind.modifiers)) and held in (pa.string(), pa.json_())
     return pa.opaque(pa.string(), str(kind), "") if is_declared else None
 
 
@@ -199,7 +201,11 @@ def _parse_checked(cursor: duckdb.DuckDBPyConnection, query: str) -> tuple[Node,
     """The tree of a query that calls no forbidden function, and its parameters. The parser turns some syntax into calls
     of functions that mean something else, so those get their own names back."""
     tree, data, parameters = parse_query(cursor, query), query.encode().lower(), list[Node]()
+    pairs = itertools.pairwise(tokens(query) if b"lateral" in data else ())
+    after_lateral = {second.start for first, second in pairs if first.text.upper() == "LATERAL"}
     for node in walk_nodes(tree):
+        if node.get("query_location") in after_lateral:
+            node[IS_LATERAL] = True
         if node.get("type") == "TABLE_FUNCTION" and FORBIDDEN.fullmatch(name := node["function"]["function_name"]):
             raise SqlError("42501", f"permission denied for function {name}")
         if (name := node.get("function_name")) in SYNTAX:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from workers.engines.sql.database import NO_MATCHES
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.syntax_tree import (
@@ -15,11 +17,15 @@ from workers.engines.sql.parse.syntax_tree import (
     fold_case,
     function_call_node,
     replace_node,
+    string_node,
     subquery_node,
 )
 from workers.engines.sql.rewrite.grouping import from_clause_items
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
 from workers.engines.sql.rewrite.positions import ordinals_of
+from workers.engines.sql.rewrite.select_parts import called_name
+
+FURTHER_COLUMNS = {"type", "atom", "id", "parent", "fullkey", "path", "rowid"}  # of duckdb's json_each
 
 
 def as_subquery(source: Node) -> Node | None:
@@ -36,6 +42,18 @@ def as_subquery(source: Node) -> Node | None:
     if source.get("with_ordinality") == "WITH_ORDINALITY":
         picked.append(ordinals_of(arrays) | {"alias": "ordinality"})
     return subquery_node(build_select(picked), source["column_name_alias"])
+
+
+def keep_duckdb_json_each(query: Node, table_columns: Iterable[Iterable[str]]) -> None:
+    """duckdb's json_each has further columns. A query that names one gets that function, by its form with a path."""
+    for source in from_clause_items(query["from_table"]):
+        call = source.get("function", {})
+        if called_name(call) == "json_each" and len(call["arguments"]) == 1:
+            taken = {fold_case(name) for names in table_columns for name in names}
+            own = {(fold_case(source["alias"] or "json_each"), name) for name in FURTHER_COLUMNS}
+            used = {tuple(map(fold_case, one["column_names"])) for one in find_expressions(query, "COLUMN_REF")}
+            if used & {*own, *((name,) for name in FURTHER_COLUMNS - taken)}:
+                call["arguments"].append({"name": "", "expression": string_node("$")})
 
 
 def resolve_aliases(query: Node) -> None:

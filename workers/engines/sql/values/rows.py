@@ -31,6 +31,7 @@ from workers.engines.sql.values.types import is_bytes, is_list, is_nested, postg
 ROWS = 5_000  # rows per batch, which takes a few milliseconds to encode
 BYTES = 32 << 20
 DAYS, MICROSECONDS = 10_957, 946_684_800_000_000  # from 1970 to 2000, where PostgreSQL's binary forms begin
+OUT_OF_RANGE = "<"  # how Arrow begins its text for a date or a time that it cannot print
 EMPTY = pa.scalar(b"", pa.binary())
 
 
@@ -143,6 +144,7 @@ def _encode_text(column: pa.Array) -> pa.Array:
         text = with_infinities(column, lambda finite: _with_bc_suffix(finite.cast(pa.string())))
     elif pa.types.is_time(kind):
         text = _trim_fraction(column.cast(pa.time64("us"), safe=False))
+        text = pc.if_else(pc.starts_with(text, OUT_OF_RANGE), "24:00:00", text)
     elif pa.types.is_floating(kind):
         text = _format_floats(column)
     else:
@@ -195,7 +197,9 @@ def _utc_offset_text(seconds: int) -> str:
 
 
 def _with_bc_suffix(dates: pa.Array) -> pa.Array:
-    """Arrow's year 0 is PostgreSQL's 1 BC."""
+    """Arrow's year 0 is PostgreSQL's 1 BC. Raises SqlError."""
+    if pc.starts_with(dates, OUT_OF_RANGE).true_count:
+        raise SqlError("22008", "a year beyond 32767 is not supported in a result", "cast the value to text")
     early = pc.less(dates, "0001")
     if not early.true_count:
         return dates

@@ -1,0 +1,78 @@
+"""Where duckdb would silently give another value, a query gives PostgreSQL's or is refused.
+
+scripts/edges.sql compares more of them with a real server.
+"""
+
+import duckdb
+import pyarrow as pa
+import pytest
+
+from tests.sql.shards import DB
+from workers.engines.sql.database import connect, fetch_typed_result, to_sql_error
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.rewrite.postgres_semantics import QueryContext
+from workers.engines.sql.rewrite.statement import prepare_query
+from workers.engines.sql.values.result_types import DECLARED, IN_PRIMARY_KEY
+from workers.engines.sql.values.rows import encode_column
+from workers.engines.sql.wire import Dialect
+
+KEY = pa.field("id", pa.int32(), metadata={IN_PRIMARY_KEY: "yes"})
+PADDED = pa.field("c", pa.string(), metadata={DECLARED: "BPCHAR3"})
+TABLE = pa.table([[1], ["a"]], schema=pa.schema([KEY, PADDED]))
+
+
+def first_row(text: str, is_stored: bool = False) -> str:
+    """The values as a client gets them, or the SQLSTATE."""
+    context = QueryContext({"t": TABLE.schema}, is_strict=not is_stored)
+    with connect(DB, Dialect(True)) as cursor:
+        cursor.register("t", TABLE)
+        try:
+            query = prepare_query(cursor, f"SELECT {text}", (), Dialect(True), context)
+            rows = query.with_client_column_names(fetch_typed_result(cursor.sql(query.text)))
+            return "|".join(str(encode_column(one.chunk(0), False).cast("string")[0]) for one in rows.columns)
+        except (SqlError, duckdb.Error, OSError) as error:
+            return to_sql_error(error).code
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    [
+        ("c, grouping(id, c) FROM t GROUP BY GROUPING SETS ((id, c), (id)) ORDER BY 2 DESC", "None|1"),
+        ("c = 'a '::char(3), c = 'a '::bpchar, 'a'::char(2), 'a '::char(2) LIKE '_ ' FROM t", "t|t|a |t"),
+        ("date_part('year', '-infinity'::date), extract(year FROM date '0044-03-15 BC')", "-Infinity|-44"),
+        ("'0044-03-15 12:00 BC'::timestamp, '24:00'::time", "0044-03-15 12:00:00 BC|24:00:00"),
+        ("'99999-01-01'::date", "22008"),
+        ("ARRAY[['p'], ['q']]::text[]", "{{p},{q}}"),
+        ("substring('a' FROM 'a(b)?'), regexp_split_to_array('a, b', ',? ?')", "None|{a,b}"),
+        ("""'[{"b":1e2, "a":0}]'::json #> '{0}'""", '{"b":1e2, "a":0}'),
+        ("""* FROM json_each('{"a": [1, 2]}')""", "a|[1, 2]"),
+        (r"string_agg(x, ',') FROM unnest(ARRAY['\xff'::bytea, 'A']) x", r"\xff2c41"),
+        ("'90'::interval minute, interval '1:02:03'::interval hour", "01:30:00|01:00:00"),
+        ("(SELECT own FROM (SELECT 7 AS id) x, (SELECT id AS own) y) FROM t", "1"),
+        ("(SELECT own FROM (SELECT 7 AS id) t, (SELECT id AS own) y) FROM t", "0A000"),
+    ],
+)
+def test_a_query_has_postgresql_s_meaning(text: str, wanted: str) -> None:
+    assert first_row(text) == wanted
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    [("extract(epoch FROM 'infinity'::date)", "None"), ("json_object('{a}', '{1}')", '{"{a}":"{1}"}')],
+)
+def test_what_a_query_may_not_use_still_works_in_a_stored_expression(text: str, wanted: str) -> None:
+    assert (first_row(text), first_row(text, is_stored=True)) == ("0A000", wanted)
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    [
+        ("key, value FROM json_each('[5]')", "0|5"),
+        ("""fullkey, e.type FROM json_each('{"a": true}') e""", "$.a|BOOLEAN"),
+        ("* FROM json_each({'a': 1})", "a|1"),
+        ("own FROM t, (SELECT id AS own) y", "1"),
+        ("'0044-03-15 (BC)'::date", "0044-03-15 BC"),
+    ],
+)
+def test_duckdb_s_own_forms_keep_their_meaning(text: str, wanted: str) -> None:
+    assert first_row(text) == wanted
