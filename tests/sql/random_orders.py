@@ -15,7 +15,7 @@ SETS = {
     "unnest(string_to_array(array_to_string(t.a, ','), ','))": "x::int",
     "generate_series(t.n * 15, 1, -1)": "x",
     "jsonb_array_elements(t.doc)": "x::text::int",
-    "jsonb_array_elements_text(t.doc)": "x::int",
+    "jsonb_array_elements_text(t.doc || to_jsonb(t.n))": "x::int",
 }
 
 
@@ -54,6 +54,7 @@ class OrderScript:
         values = f"({SETS[call]}), (t.n), (0)"  # PostgreSQL may swap the loops of independent sets
         second = self.pick("", "", "", f", unnest(ARRAY[{values}]) f (y)", f", LATERAL (VALUES {values}) f (y)")
         return self.pick(
+            f"{self.name} t, {call} e (x) WHERE {condition}",
             f"{self.table()} t, LATERAL {source} {second} WHERE {condition}",
             f"{self.table()} t JOIN LATERAL {source} ON {SETS[call]} <> t.n {second} WHERE {condition}",
             f"{self.table()} t LEFT JOIN LATERAL {source} ON true {second} WHERE true",

@@ -27,6 +27,7 @@ def last_column(shards: Shards, text: str) -> list:
         (f"* FROM t, unnest({ARRAY}) x WHERE x >= 0 ORDER BY n", ELEMENTS),
         ("x::int FROM t, json_array_elements_text(doc) x WHERE n = 1", ARRAYS[1]),
         ("array_agg(x::int) FROM t, json_array_elements_text(doc) x GROUP BY n ORDER BY n", ARRAYS),
+        ("x::int FROM t, json_array_elements_text(left(doc, 999 + n)) x WHERE n = 1", ARRAYS[1]),
         ("array_agg(x::int) FROM t LEFT JOIN json_array_elements_text(doc) x ON true GROUP BY n ORDER BY n", ARRAYS),
         (f"lag(x) OVER (ORDER BY n) FROM t, unnest({ARRAY}) x", [None, *ELEMENTS[:-1]]),
         (f"to_json(e)::text FROM t, LATERAL (SELECT unnest({ARRAY}) AS x) e ORDER BY n LIMIT 1", ['{"x":1}']),
@@ -44,8 +45,8 @@ def test_elements_come_in_their_order(shards: Shards, text: str, wanted: list) -
 @pytest.mark.parametrize(
     "text",
     [
-        "n, x FROM t, json_array_elements(doc) x WHERE n > 0",
-        f"sum(x) FROM (SELECT x FROM t, unnest({ARRAY}) x WHERE x > 0) s",
+        "n, x FROM t, json_array_elements(doc) x WHERE n > 0 AND x::text <> ''",
+        f"sum(x) FROM (SELECT x FROM t LEFT JOIN unnest({ARRAY}) x ON true) s",
         "n FROM t JOIN unnest(ARRAY[1, 2]) x ON x = n",
     ],
 )

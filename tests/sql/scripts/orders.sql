@@ -1,6 +1,20 @@
 CREATE TABLE lists (id int PRIMARY KEY, a int[], doc jsonb, "Odd name" text); CREATE SEQUENCE tickets
 INSERT INTO lists VALUES (1, '{3,1,2}', '{"a": 3, "b": 1, "c": 2}', 'x'), (2, '{6,4,5}', '{"d": 1}', 'y'), (3, '{}', '{}', NULL), (4, '{3,1,2}', NULL, 'z')
 SELECT id, x FROM lists, unnest(a) x WHERE id = 1
+SELECT -x AS x FROM lists, unnest(a) x WHERE id = 1 AND 1 = 1 ORDER BY x
+SELECT e.value, l.id FROM lists l, jsonb_each_text(doc) e WHERE e.key > 'a' AND l.id < 3 ORDER BY e.key
+SELECT x FROM lists, jsonb_array_elements(doc) x WHERE jsonb_typeof(doc) = 'array'
+SELECT * FROM lists, unnest(a) u (id) WHERE lists.id = 1
+SELECT x, count(*), array_agg(id ORDER BY id) FROM lists, unnest(a) x GROUP BY x ORDER BY x
+SELECT id, array_agg(x) FILTER (WHERE x > 1) FROM lists, unnest(a) x WHERE id + 0 IN (1, 2, 3, 4, 5, 6, 7) GROUP BY id HAVING sum(x) > 0 ORDER BY id LIMIT 3
+SELECT s.* FROM lists JOIN (SELECT id, array_agg(x) FROM lists, unnest(a) x GROUP BY id) s USING (id) WHERE "Odd name" > 'x' ORDER BY id
+SELECT id, (SELECT kept FROM (SELECT id, array_agg(x) AS kept FROM lists, unnest(a) x GROUP BY id) s WHERE s.id = l.id) FROM lists l ORDER BY id
+SELECT e.* FROM lists, jsonb_each(coalesce(doc, '{}') || jsonb_build_object('z', id)) WITH ORDINALITY e WHERE id + 0 = 1
+SELECT id, array_agg(x) FROM lists, unnest(a, ARRAY[id, 0]) u (x, y) GROUP BY ROLLUP (id) HAVING id > 0 ORDER BY id
+BEGIN; UPDATE lists SET a = '{9,7,8}' WHERE id = 3; SELECT x FROM lists, unnest(a) x WHERE id + 0 = 3
+SELECT id, array_agg(x) FROM lists, unnest(a) x GROUP BY id ORDER BY id
+UPDATE lists SET a = s.a FROM (SELECT id, array_agg(x + 1) AS a FROM lists, unnest(a) x GROUP BY id) s WHERE s.id = lists.id; SELECT a FROM lists ORDER BY id
+ROLLBACK
 SELECT * FROM lists, unnest(a) WHERE id = 1 AND unnest > 0
 SELECT x, x.x, x.* FROM lists, unnest(a) x WHERE id = 1 AND x > 0
 SELECT e, to_jsonb(e), e.* FROM lists LEFT JOIN LATERAL jsonb_each_text(doc) e ON true ORDER BY id

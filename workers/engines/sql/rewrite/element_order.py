@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.stored_expressions import STATEFUL
-from workers.engines.sql.parse.syntax_tree import Node, arguments_of, find_expressions, fold_case
+from workers.engines.sql.parse.syntax_tree import Node, find_expressions, fold_case
 from workers.engines.sql.rewrite.binder import BOUND, RELATION, Binder
 from workers.engines.sql.rewrite.grouping import from_clause_items
 from workers.engines.sql.rewrite.positions import Positions, ascending, set_ordinals
@@ -58,7 +58,7 @@ class ElementOrder:
         self._observed.add(id(statement))
         for query in reversed(self._queries):
             if query["type"] == "SELECT_NODE" and self._is_understood(query):
-                self._sort_select(query, is_outermost=query is statement)
+                self._sort_select(query)
             elif query.get("setop_all") and (id(query) in self._observed or modifier_of(query, LIMIT)):
                 self._observed.update(map(id, query["children"]))
 
@@ -121,20 +121,20 @@ class ElementOrder:
 
     # ---- where their order is seen ----
 
-    def _sort_select(self, query: Node, is_outermost: bool) -> None:
+    def _sort_select(self, query: Node) -> None:
         has_elements = id(query) in self._readers
         calls = [node for node in result_expressions(query) if has_elements and _sees_order(node, query)]
         is_seen = id(query) in self._observed or query["modifiers"] or calls_of(STATEFUL, query["select_list"])
         shows_order = is_seen and query[HAS_ELEMENTS] and not has_plain_distinct(query)
-        if not (calls or shows_order) or _runs_without_join(query, is_outermost):
-            return
-        if not _may_reorder(query, has_elements):
+        is_mixed = has_elements and _may_mix_input(query)
+        sorted_calls = [call for call in calls if is_mixed or call["order_bys"]["orders"]]
+        sorts_result = shows_order and (is_mixed or _may_mix_result(query))
+        if len(sorted_calls) < len(calls) or (shows_order and not sorts_result):
             sources = from_clause_items(query["from_table"])
             self._observed.update(id(inner) for inner in map(self._query_of, sources) if inner)
-            return
-        for call in calls:
+        for call in sorted_calls:
             _sort_call(call, self._orders_of_sources(query))
-        if shows_order and (orders := self._orders_of_result(query)):
+        if sorts_result and (orders := self._orders_of_result(query)):
             sort = {"type": ORDER, "orders": modifier_of(query, ORDER).get("orders", []) + orders}
             query["modifiers"] = [*filter(None, (modifier_of(query, DISTINCT), sort, modifier_of(query, LIMIT)))]
 
@@ -194,44 +194,21 @@ def _keeps_rows(query: Node) -> bool:
     return bool(query.get("setop_all"))
 
 
-def _may_reorder(query: Node, reads_elements: bool) -> bool:
-    """Whether duckdb may sort or join the elements. It expands the sets of a select list after its joins."""
-    if modifier_of(query, ORDER) or modifier_of(query, DISTINCT) or (query["modifiers"] and is_correlated(query)):
-        return True
+def _may_mix_input(query: Node) -> bool:
+    """Whether duckdb may join or sort the rows of FROM before the select list gets them."""
     source = query["from_table"]
     is_joined = source["type"] == "JOIN" or (is_correlated(query) and not is_correlated(source))
-    return reads_elements and (is_joined or has_subquery_or_window(query))
+    return is_joined or has_subquery_or_window(query)
 
 
-def _runs_without_join(query: Node, is_outermost: bool) -> bool:
-    """Whether it only expands an array of each row of a table. duckdb streams that in order and in little memory,
-    unless a condition reaches the elements, also from an outer query."""
-    join = query["from_table"]
-    if join.get("ref_type") != "CROSS" or join["left"]["type"] != "BASE_TABLE" or not _is_plain_set(join["right"]):
-        return False
-    if join["left"].get(DEFINITION) is not None or has_subquery_or_window(query) or is_correlated(query):
-        return False
-    tested = [query["where_clause"], *_group_values(query)]
-    if any(node.get(RELATION) == join["right"][RELATION] for node in walk_nodes(tested)):
-        return False
-    if is_grouped(query):
-        sorts = any(node.get("order_bys", {}).get("orders") for node in result_expressions(query))
-        return not (sorts or query[HAS_ELEMENTS])
-    return is_outermost and not (modifier_of(query, ORDER) or modifier_of(query, DISTINCT))
+def _may_mix_result(query: Node) -> bool:
+    """duckdb also sorts for the LIMIT of a correlated query."""
+    return any(one["type"] != LIMIT or is_correlated(query) for one in query["modifiers"])
 
 
 def _group_values(query: Node) -> list[Node]:
     """In GROUP BY, a table's column hides a result column."""
     return [key if RELATION in key else resolve_key(key, query) for key in query["group_expressions"]]
-
-
-def _is_plain_set(source: Node) -> bool:
-    match source:
-        case {"function": {"function_name": "unnest"} as call, "with_ordinality": "WITHOUT_ORDINALITY"}:
-            return [one["class"] for one in arguments_of(call)] == ["COLUMN_REF"]
-        case {"subquery": {"node": {"from_table": {"type": "EMPTY"}, "where_clause": None, "modifiers": []} as inner}}:
-            return BOUND not in inner and not has_subquery_or_window(inner)  # table_functions.py has built it
-    return False
 
 
 def _has_frame_of_rows(window: Node) -> bool:

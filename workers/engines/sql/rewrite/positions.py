@@ -24,7 +24,7 @@ from workers.engines.sql.parse.syntax_tree import (
     subquery_node,
 )
 from workers.engines.sql.rewrite.binder import BOUND, IS_STORED, RELATION, Binder
-from workers.engines.sql.rewrite.select_parts import SET_CALLS, called_name, calls_of, result_expressions
+from workers.engines.sql.rewrite.select_parts import SET_CALLS, called_name, calls_of, result_expressions, source_name
 
 
 def ascending(value: Node) -> Node:
@@ -47,10 +47,6 @@ def ordinals_of(arrays: Sequence[Node]) -> Node:
     return fill_template("unnest(generate_series(1, x))", x=longest)
 
 
-def _source_name(source: Node) -> str:
-    return fold_case(source["alias"] or source.get("table_name") or called_name(source.get("function", {})))
-
-
 class Positions:
     """The hidden columns of one statement. Each method takes an item of FROM with its query, and returns sort keys."""
 
@@ -63,18 +59,18 @@ class Positions:
         key = self._row_keys.get(fold_case(source["table_name"]))
         if not key or source["column_name_alias"]:
             return self.by_counting(source, query)
-        return [ascending(column_ref_node(_source_name(source), name)) for name in key]
+        return [ascending(column_ref_node(source_name(source), name)) for name in key]
 
     def of_function(self, source: Node, query: Node) -> list[Node]:
         names = [name for name, _ in source[BOUND]]
         if source["with_ordinality"] == "WITH_ORDINALITY":
-            return [ascending(column_ref_node(_source_name(source), names[-1]))]
+            return [ascending(column_ref_node(source_name(source), names[-1]))]
         name = next(self._names)
-        source["alias"] = _source_name(source)
+        source["alias"] = source_name(source)
         call = source["function"]
         arguments = arguments_of(call)
         if called_name(call) == "unnest" and [one["class"] for one in arguments] == ["COLUMN_REF"]:
-            rows = build_select([call, ordinals_of(arguments)])  # duckdb would join to count
+            rows = build_select([call, ordinals_of(arguments)])  # faster than WITH ORDINALITY
             replace_node(source, subquery_node(rows) | {RELATION: source[RELATION]})
         else:
             source["with_ordinality"] = "WITH_ORDINALITY"
@@ -99,13 +95,13 @@ class Positions:
         name = next(self._names)
         column = self._hide(name, source, query)
         items = [fill_template("*"), fill_template("row_number() OVER ()") | {"alias": name}]
-        source["alias"] = _source_name(source)
+        source["alias"] = source_name(source)
         replace_node(source, subquery_node(build_select(items, dict(source))))
         return [ascending(column)]
 
     def _hide(self, name: str, source: Node, query: Node) -> Node:
         """Returns a reference to the column."""
-        alias = _source_name(source)
+        alias = source_name(source)
         for star in (one for one in result_expressions(query) if one["class"] == "STAR"):
             if fold_case(star["relation_name"]) in ("", alias):
                 star["exclude_list"] = [*star["exclude_list"], name]

@@ -38,6 +38,7 @@ from workers.engines.sql.parse.syntax_tree import (
 )
 from workers.engines.sql.rewrite import table_functions
 from workers.engines.sql.rewrite.ambiguity import check_sort_names, result_sources
+from workers.engines.sql.rewrite.array_joins import unjoin_arrays
 from workers.engines.sql.rewrite.binder import (
     BOUND,
     RELATION,
@@ -131,6 +132,7 @@ class Rewriter:
         _cast_columns(query, families, self.calls.convert)
         if not self._reads_catalog:
             for select in [node for node in walk_nodes(query) if node.get("type") == "SELECT_NODE"]:
+                unjoin_arrays(select)
                 postpone_calls(select, self._binder)
             ElementOrder(self._binder, self._context.row_keys).keep(query)
         return tuple(query[BOUND])

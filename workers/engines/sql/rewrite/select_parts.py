@@ -35,6 +35,10 @@ def called_name(node: Node) -> str:
     return str(node.get("function_name", "")).lower()
 
 
+def source_name(source: Node) -> str:
+    return fold_case(source["alias"] or source.get("table_name") or called_name(source.get("function", {})))
+
+
 def is_aggregate_call(node: Node) -> bool:
     return node["class"] == "FUNCTION" and called_name(node) in _aggregate_names()
 
