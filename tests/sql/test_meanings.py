@@ -42,6 +42,7 @@ def first_row(text: str, is_stored: bool = False) -> str:
         ("date_part('year', '-infinity'::date), extract(year FROM date '0044-03-15 BC')", "-Infinity|-44"),
         ("'0044-03-15 12:00 BC'::timestamp, '24:00'::time", "0044-03-15 12:00:00 BC|24:00:00"),
         ("'99999-01-01'::date", "22008"),
+        ("x::int FROM jsonb_array_elements_text('[10, 9]') x ORDER BY x", "9"),
         ("ARRAY[['p'], ['q']]::text[]", "{{p},{q}}"),
         ("substring('a' FROM 'a(b)?'), regexp_split_to_array('a, b', ',? ?')", "None|{a,b}"),
         ("""'[{"b":1e2, "a":0}]'::json #> '{0}'""", '{"b":1e2, "a":0}'),

@@ -1,6 +1,12 @@
 CREATE TABLE lists (id int PRIMARY KEY, a int[], doc jsonb, "Odd name" text); CREATE SEQUENCE tickets
 INSERT INTO lists VALUES (1, '{3,1,2}', '{"a": 3, "b": 1, "c": 2}', 'x'), (2, '{6,4,5}', '{"d": 1}', 'y'), (3, '{}', '{}', NULL), (4, '{3,1,2}', NULL, 'z')
 SELECT id, x FROM lists, unnest(a) x WHERE id = 1
+SELECT -e.value::int AS e FROM lists LEFT JOIN LATERAL jsonb_each_text(doc) e ON true ORDER BY e
+SELECT id AS e, array_agg(e.key) FROM lists LEFT JOIN LATERAL jsonb_each(doc) e ON true GROUP BY 1 ORDER BY e
+SELECT DISTINCT ON (x) x FROM jsonb_array_elements('[10, 9, 9]') x ORDER BY x
+SELECT x::int, count(*) FROM jsonb_array_elements_text('[10, 9, 9]') x WHERE x <> '' GROUP BY x ORDER BY x
+SELECT k, k FROM lists, jsonb_object_keys(doc) k ORDER BY k DESC LIMIT 3
+SELECT d::date, (SELECT count(*) FROM lists WHERE id < extract(day FROM d)) FROM generate_series(timestamp '2026-01-01', '2026-01-03', '1 day') d ORDER BY d DESC
 SELECT -x AS x FROM lists, unnest(a) x WHERE id = 1 AND 1 = 1 ORDER BY x
 SELECT e.value, l.id FROM lists l, jsonb_each_text(doc) e WHERE e.key > 'a' AND l.id < 3 ORDER BY e.key
 SELECT x FROM lists, jsonb_array_elements(doc) x WHERE jsonb_typeof(doc) = 'array'

@@ -171,7 +171,9 @@ class Rewriter:
             )
         known = [*(one.names for one in self._binder.tables.values()), *map(dict, scope.ctes.values())]
         table_functions.keep_duckdb_json_each(query, known)
-        table_functions.resolve_aliases(query)
+        table_functions.resolve_aliases(
+            query, [one["alias"] or _default_column_name(one) for one in query["select_list"]]
+        )
         relations, items = self._bind_source(query["from_table"], scope), query["select_list"]
         if any(one.merged for one in relations):
             expand_stars(query, relations)
@@ -180,6 +182,7 @@ class Rewriter:
         is_translated = self._context.is_catalog and any(one.is_table for one in relations)  # not the client's names
         sources = [] if is_translated else result_sources(items, names, relations, _bare_names(_sort_keys(query)))
         table_functions.expand_series(items)
+        _prefer_aliases_to_rows(query, relations)
         self._bind_parts(query | {"cte_map": None, "from_table": None}, scope.with_relations(relations))
         check_sort_names((name, (source, self._type_of(item))) for name, source, item in sources)
         is_inner = query is not self._root
@@ -452,6 +455,15 @@ def _may_be_several_columns(item: Node) -> bool:
 
 def _sort_keys(query: Node) -> list[Node]:
     return [*child_expressions({"modifiers": query["modifiers"]})]
+
+
+def _prefer_aliases_to_rows(query: Node, relations: list[Relation]) -> None:
+    """A sort key that names both a result column and an item of FROM means the column, so it is not bound as a row."""
+    names = {fold_case(item["alias"]) for item in query["select_list"]} & {one.alias for one in relations}
+    names -= {fold_case(name) for one in relations for name, _ in one.columns}
+    for key in _sort_keys(query):
+        if names.intersection(map(fold_case, _bare_names([key]))):
+            key[BOUND] = UNRESOLVED
 
 
 def _bare_names(keys: list[Node]) -> set[str]:

@@ -56,8 +56,9 @@ def keep_duckdb_json_each(query: Node, table_columns: Iterable[Iterable[str]]) -
                 call["arguments"].append({"name": "", "expression": string_node("$")})
 
 
-def resolve_aliases(query: Node) -> None:
-    """The alias of a function with one column stands for its value; duckdb would take it for a row."""
+def resolve_aliases(query: Node, result_names: list[str]) -> None:
+    """The alias of a function with one column stands for its value; duckdb would take it for a row. As a sort key, it
+    means a result column first."""
     for source in from_clause_items(query["from_table"]):
         if source["type"] != "TABLE_FUNCTION" or not (alias := source["alias"]) or source["column_name_alias"]:
             continue
@@ -66,10 +67,14 @@ def resolve_aliases(query: Node) -> None:
             if not as_subquery(source) and source.get("with_ordinality") != "WITH_ORDINALITY":
                 name = alias  # as duckdb tells the binder
             own = {id(one) for one in find_expressions(source)}
+            for item, result_name in zip(query["select_list"], result_names, strict=True):
+                if fold_case(result_name) == fold_case(alias):
+                    item["alias"] = result_name
+                    keys = child_expressions({"modifiers": query["modifiers"]})
+                    own |= {id(key) for key in keys if len(key.get("column_names", ())) == 1}
             for use in find_expressions(query, "COLUMN_REF"):
                 if {*map(fold_case, use["column_names"])} == {fold_case(alias)} and id(use) not in own:
                     use["column_names"] = [alias, (columns and columns[0]["alias"]) or name]
-                    use["alias"] = use["alias"] or alias * any(use is item for item in query["select_list"])
 
 
 def expand_series(items: list[Node]) -> None:
