@@ -55,6 +55,7 @@ from workers.runtime.housekeeping import Housekeeping
 from workers.runtime.memory_limits import MemoryLimits
 from workers.runtime.shutdown import Shutdown
 from workers.runtime.statistics import Statistics
+from workers.runtime.stop_barriers import StopBarriers
 from workers.runtime.store_health import StoreHealth, exit_code_for_disk_failure, is_file_marked
 from workers.runtime.ticker import PeriodicWork
 from workers.shard import recovery
@@ -267,7 +268,9 @@ class Worker:
             turns=self.turns,
             link=self.link,
             stop_services=self._stop_services,
-            node_has_clients=self._node_has_clients,
+            barriers=StopBarriers(self.shm, self.boot.worker, self.boot.workers),
+            drain_ms=self.boot.config.supervise.drain_ms,
+            remote_requests=self.sessions.relay.remote_requests,
         )
 
     def _build_periodic_work(self) -> None:
@@ -347,9 +350,6 @@ class Worker:
             self.sentinel.withdraw_for_shutdown()
         if self.http_clients is not None:
             self.http_clients.close()
-
-    def _node_has_clients(self) -> bool:
-        return any(self.shm.metrics(worker + 1).connections for worker in range(self.boot.workers))
 
     def _flush(self) -> None:
         self.turns.flush(now_us())

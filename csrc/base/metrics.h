@@ -1,6 +1,6 @@
 /* metrics.h: the counters of one process, in shared memory.
  *
- * Written by one process (started_ms by the supervisor) with plain 64-bit stores, read by control at any time: each
+ * Written by one process (two words by the supervisor) with plain 64-bit stores, read by control at any time: each
  * word is atomic, a set of words is not. Histograms have four buckets per power of two, so a bucket's bounds are at
  * most 25 % apart: values 0 to 3 have one each, then v with 2^e <= v < 2^(e+1) is counted in bucket 4 (e - 1) + the two
  * bits below v's highest. The last bucket is unbounded.
@@ -110,8 +110,10 @@ typedef struct nd_info_figures {
 } nd_info_figures;
 
 typedef struct nd_metrics {
-    uint64_t started_ms;   /* wall clock, written by the supervisor (see also the process table in shm.h) */
-    uint64_t heartbeat_us; /* CLOCK_BOOTTIME of the last loop turn */
+    uint64_t started_ms;       /* wall clock, written by the supervisor (see also the process table in shm.h) */
+    uint64_t heartbeat_us;     /* CLOCK_BOOTTIME of the last loop turn */
+    uint64_t node_is_stopping; /* written by the supervisor */
+    uint64_t stop_barrier;     /* workers/runtime/stop_barriers.py */
     uint64_t commands, commands_write, commands_noop, commands_read, commands_stale, commands_python,
         commands_forwarded, commands_served_for_peers;
     uint64_t doubts_applied, doubts_resent, doubts_unknown; /* forwarded writes whose outcome was asked for */

@@ -22,6 +22,7 @@
 #include "clients/window.h"
 
 #define BUFFER_KEEP 16384 /* an idle connection keeps no larger buffers than this */
+#define SILENCE_US 100000 /* a client that has sent nothing for so long is not in the middle of a pipeline */
 
 static void update_epoll_events(nd_engine *e, conn *c, int action)
 {
@@ -586,10 +587,39 @@ static void close_gracefully(nd_engine *e, conn *c)
     if (c->ssl)
         tls_end(e, c);
     c->left_us = e->now_us;
+    c->solo = SOLO_NONE; /* a deferred command could no longer be answered */
     c->muted = c->watch_out = false;
     conn_update_epoll(e, c);
     if (shutdown(c->fd, SHUT_WR) != 0) /* the client has closed already */
         conn_close(e, c);
+}
+
+void conn_dismiss(nd_engine *e, conn *c)
+{
+    c->closing = true;
+    c->lingers = !c->sidecar;
+    if (c->muted && !c->ended) { /* the client may not read before it has sent everything */
+        c->muted = false;
+        conn_update_epoll(e, c);
+    }
+    conn_schedule_flush(e, c);
+}
+
+static int queued_socket_bytes(const conn *c, unsigned long queue)
+{
+    int n = 0;
+    return ioctl(c->fd, queue, &n) == 0 ? n : 0;
+}
+
+bool conn_is_at_rest(const conn *c)
+{
+    return !conn_has_unanswered_commands(c) && !c->in.len && !c->more && !queued_socket_bytes(c, SIOCINQ);
+}
+
+bool conn_has_delivered_last_reply(const nd_engine *e, const conn *c)
+{
+    return c->left_us && e->now_us > c->last_us + SILENCE_US && !queued_socket_bytes(c, SIOCINQ) &&
+           queued_socket_bytes(c, SIOCOUTQ) <= 1; /* the FIN counts as a byte, and a dead host never acknowledges it */
 }
 
 void conn_flush(nd_engine *e, conn *c)
@@ -608,9 +638,10 @@ void conn_flush(nd_engine *e, conn *c)
         reset_output_buffer(e, c);
     budget_update_conn_memory(e, c);
     if (left == 0) {
-        if (e->leaving && told && !c->in.len && !c->gone)
-            c->closing = c->lingers = true; /* a client that awaits a reply has sent nothing more */
-        if (c->closing && c->head == c->tail && c->python == PY_NONE) {
+        if (e->leaving && told && !c->sidecar && conn_is_at_rest(c))
+            c->closing = c->lingers = true;                     /* a client that awaits a reply has sent nothing more */
+        const bool may_hold_entries = e->leaving && c->waiting; /* of several streams; its dismissal ends the wait */
+        if (c->closing && c->head == c->tail && c->python == PY_NONE && !may_hold_entries) {
             close_gracefully(e, c);
             return;
         }
@@ -674,9 +705,8 @@ static bool idle_timeout_elapsed(const nd_engine *e, const conn *c)
     if (!e->clients->idle_us || c->waiting || c->listens || latency_is_waiting(c))
         return false;
     const uint64_t active_us = c->last_us > c->took_us ? c->last_us : c->took_us;
-    int unread = 0; /* input may have arrived during a long turn */
     return e->now_us > active_us + e->clients->idle_us &&
-           (c->watch_out || ioctl(c->fd, SIOCINQ, &unread) != 0 || !unread);
+           (c->watch_out || !queued_socket_bytes(c, SIOCINQ)); /* input may have arrived during a long turn */
 }
 
 static bool linger_is_over(const nd_engine *e, const conn *c)

@@ -225,6 +225,11 @@ static inline bool conn_forwards_commands(const nd_engine *e, const conn *c)
 
 conn *conn_new(nd_engine *e, int fd, uint32_t port_kind, bool tls);
 void conn_close(nd_engine *e, conn *c);
+/* Discards all further input, and closes the connection after the replies to the commands that have begun. */
+void conn_dismiss(nd_engine *e, conn *c);
+bool conn_is_at_rest(const conn *c); /* whether all input that has arrived, also in the socket, is answered */
+/* Whether a lingering connection can be closed without a reset that would cost the client replies. */
+bool conn_has_delivered_last_reply(const nd_engine *e, const conn *c);
 void conn_mark_lost(nd_engine *e, conn *c); /* its socket is broken: sets `gone` */
 uint16_t conn_allowed_staleness(const nd_engine *e,
                                 const conn *c);         /* returns dest.stale, so that reads see its own writes */

@@ -173,11 +173,12 @@ struct nd_engine {
     bool owes;            /* series updates for other vShards may be pending (groups/txn/series_rules.h) */
     /* The last command needs archived data, and had no effect (groups/engines/cold_fetch.h). */
     uint8_t lacks;
-    uint64_t window; /* unacknowledged reply bytes that a worker may send to another worker's client */
-    bool leaving;    /* set by nd_engine_begin_drain */
-    bool tells;      /* backpressure.taken has grown since the rings were last flushed */
-    bool probes;     /* some rows are only on disk, so commands may have to be parked (groups/queues/parking.h) */
-    conn **conns;    /* client connections, by index */
+    uint64_t window;      /* unacknowledged reply bytes that a worker may send to another worker's client */
+    bool leaving;         /* set by nd_engine_begin_drain */
+    bool refuses_sockets; /* set when the sidecars are dismissed */
+    bool tells;           /* backpressure.taken has grown since the rings were last flushed */
+    bool probes;          /* some rows are only on disk, so commands may have to be parked (groups/queues/parking.h) */
+    conn **conns;         /* client connections, by index */
     const struct conn_hooks *hooks;
     list free_conns, dirty, resume, py_queue;
     wait_state waits;

@@ -321,9 +321,13 @@ static void discard_input(nd_engine *e, conn *c)
         if (n < 0 && (errno == EAGAIN || errno == EINTR))
             return;
         if (n <= 0) {
-            conn_close(e, c);
+            if (n < 0 || c->left_us)
+                conn_close(e, c);
+            else
+                on_input_end(e, c);
             return;
         }
+        c->last_us = e->now_us;
     }
 }
 
@@ -356,7 +360,9 @@ static void client_event(nd_engine *e, conn *c, uint32_t events)
         conn_update_epoll(e, c);
     }
     if (events & EPOLLIN) {
-        if (!c->resuming && may_process_input(e, c)) {
+        if (c->closing) {
+            discard_input(e, c);
+        } else if (!c->resuming && may_process_input(e, c)) {
             read_and_dispatch(e, c);
         } else if (!c->muted) {
             c->muted = true; /* epoll is level-triggered, and would report the unread input in every turn */

@@ -92,7 +92,7 @@ static void on_acl_change(nd_engine *e, conn *c)
         tracking_disable_for_conn(e, c);
     }
     tracking_on_acl_change(e, c);
-    blocking_recheck_acl(e, c);
+    blocking_recheck_client(e, c);
 }
 
 static bool on_solo_command_reply(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
@@ -339,7 +339,9 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
 
 void nd_engine_free(nd_engine *e)
 {
-    nd_engine_close_all(e);
+    for (uint32_t i = 0; i < e->cfg.connections_max; i++)
+        if (e->conns[i])
+            conn_close(e, e->conns[i]);
     nd_engine_unlisten(e);
     if (e->epoll_fd >= 0)
         close(e->epoll_fd);

@@ -85,6 +85,8 @@ int nd_engine_listen(nd_engine *e, int fd, uint32_t port_kind)
 
 int nd_engine_adopt_socket(nd_engine *e, int fd, uint32_t kind, uint32_t *idx, uint32_t *gen)
 {
+    if (e->refuses_sockets)
+        return -ESHUTDOWN;
     conn *c = kind != ND_ADOPT_CLIENT || budget_admits_client(e) ? conn_new(e, fd, ND_PORT_HTTP, false) : NULL;
     if (!c)
         return -EMFILE;

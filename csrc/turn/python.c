@@ -75,6 +75,7 @@ void nd_engine_python_reply(nd_engine *e, uint32_t idx, uint32_t gen, const uint
         conn_send_delayed_pushes(c);
     c->reply_is_partial = false;
     conn_schedule_flush(e, c);
+    c->lingers |= close_after && e->leaving;
     if (close_after)
         c->closing = true;
     else

@@ -177,14 +177,26 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
 
 void nd_engine_begin_drain(nd_engine *e) { e->leaving = true; }
 
-uint32_t nd_engine_close_all(nd_engine *e)
+uint32_t nd_engine_dismiss(nd_engine *e, uint32_t whom, uint64_t now_us)
 {
-    uint32_t n = 0;
-    for (uint32_t i = 0; i < e->cfg.connections_max; i++) {
-        if (e->conns[i]) {
-            conn_close(e, e->conns[i]);
-            n++;
+    const bool sidecars = whom == ND_DISMISS_SIDECARS;
+    uint32_t remaining = 0;
+    e->now_us = now_us;
+    e->refuses_sockets |= sidecars;
+    for (uint32_t i = 0, left = e->conns_open; left; i++) {
+        conn *c = e->conns[i];
+        left -= c != NULL;
+        if (!c || c->sidecar != sidecars)
+            continue;
+        if (c->in_handshake || conn_has_delivered_last_reply(e, c)) {
+            conn_close(e, c);
+            continue;
+        }
+        remaining++;
+        if (whom != ND_DISMISS_IDLE_CLIENTS || c->closing || (c->waiting && c->watch_gone) || conn_is_at_rest(c)) {
+            conn_dismiss(e, c);
+            blocking_recheck_client(e, c);
         }
     }
-    return n;
+    return remaining;
 }

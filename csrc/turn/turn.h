@@ -25,7 +25,7 @@ void nd_engine_unlisten(nd_engine *e);
 #define ND_LISTEN_INBOX 4
 void nd_engine_set_inbox(nd_engine *e, uint32_t worker, uint32_t tls, int send_fd, int receive_fd);
 /* Adopts a connected, non-blocking socket as a client whose commands are forwarded as on the shared port. Returns 0
- * and owns fd, or -EMFILE if there are too many clients. */
+ * and owns fd, -EMFILE if there are too many clients, or -ESHUTDOWN. */
 #define ND_ADOPT_CLIENT 0  /* an ordinary client, which authenticates as usual */
 #define ND_ADOPT_SIDECAR 1 /* a sidecar has no user, and may name the keys that clients may name in database 0 */
 #define ND_ADOPT_GRAPHS 2  /* a sidecar that may also name the keys of the hidden database (base/database.h) */
@@ -36,10 +36,16 @@ int nd_engine_adopt_socket(nd_engine *e, int fd, uint32_t kind, uint32_t *conn, 
  * descriptor is readable and must be cleared. */
 int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung);
 int nd_engine_flush(nd_engine *e, uint64_t now_us);
-int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us); /* deadline sweep; call every 100 ms or so */
-void nd_engine_begin_drain(nd_engine *e);   /* from now on, a reply that leaves a connection idle closes it */
-uint32_t nd_engine_close_all(nd_engine *e); /* at the end of a drain; returns how many were open */
+int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us);         /* deadline sweep; call every 100 ms or so */
 const uint64_t *nd_engine_vshard_command_counts(const nd_engine *e); /* by vShard, how many commands were run here */
+
+void nd_engine_begin_drain(nd_engine *e); /* from now on, a reply that leaves a client idle closes its connection */
+#define ND_DISMISS_IDLE_CLIENTS 0         /* those that are blocked, or between two pipelines */
+#define ND_DISMISS_CLIENTS 1
+#define ND_DISMISS_SIDECARS 2 /* also refuses their new connections */
+/* During a drain: these connections begin no further command, and close once their replies have arrived. Returns how
+ * many connections the clients, or the sidecars, still have. Repeat it, with a flush, until none is left. */
+uint32_t nd_engine_dismiss(nd_engine *e, uint32_t whom, uint64_t now_us);
 
 /* Run an internal command in a worker (this one or another) and get its raw reply through nd_engine_next_call_result.
  * argv[0] is the name. vshard chooses the group for ND_CMD_GROUP_ALL, and is the key's vShard otherwise. For such a

@@ -337,7 +337,7 @@ void blocking_unblock(nd_engine *e, conn *c, bool error)
         stop_waiting(e, c, error ? "UNBLOCKED client unblocked via CLIENT UNBLOCK" : NULL);
 }
 
-void blocking_recheck_acl(nd_engine *e, conn *c)
+void blocking_recheck_client(nd_engine *e, conn *c)
 {
     if (!c->waiting)
         return;
@@ -681,12 +681,14 @@ static void abandon_wait(nd_engine *e, conn *c)
     conn_schedule_flush(e, c);
 }
 
-/* Ends the wait, and returns true, if the client's user was deleted or may no longer run the command. */
+/* Ends the wait, and returns true, if the connection is closing or its user may no longer run the command. */
 static bool unblock_if_forbidden(nd_engine *e, conn *c)
 {
     char error[ACCESS_ERROR_BYTES];
     c->waiting->unchecked = false;
-    if (c->closing)
+    if (c->closing && c->waiting->consumed)
+        stop_waiting(e, c, NULL);
+    else if (c->closing)
         abandon_wait(e, c);
     else if (!c->unrestricted && access_refuses_command(e, c, c->waiting->row, c->py_argv, c->py_argc, error))
         stop_waiting(e, c, error);

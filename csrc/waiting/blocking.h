@@ -61,8 +61,9 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
 bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n);
 void blocking_end(nd_engine *e, conn *c);                 /* removes the client from all wait queues */
 void blocking_unblock(nd_engine *e, conn *c, bool error); /* unblocks as by a timeout, or with an error */
-/* Checks the rights of a blocked client before its next attempt. If they no longer suffice, it gets NOPERM. */
-void blocking_recheck_acl(nd_engine *e, conn *c);
+/* Checks a blocked client before its next attempt. If its rights no longer suffice, it gets NOPERM. If its connection is
+ * closing, it gets only what it has taken already. */
+void blocking_recheck_client(nd_engine *e, conn *c);
 
 static inline bool blocking_has_waiters(const blocking *b) { return b->n != 0; }
 void blocking_on_key_change(nd_engine *e, const nd_arg *key); /* call when an applied write has changed the key */

@@ -128,6 +128,14 @@ class AdoptedKind(IntEnum):
     TABLES = lib.ND_ADOPT_TABLES
 
 
+class Dismissal(IntEnum):
+    """The connections that a stopping worker closes (csrc/turn/turn.h)."""
+
+    IDLE_CLIENTS = lib.ND_DISMISS_IDLE_CLIENTS
+    CLIENTS = lib.ND_DISMISS_CLIENTS
+    SIDECARS = lib.ND_DISMISS_SIDECARS
+
+
 class ConnectionInfo(NamedTuple):
     port_kind: int
     resp: int
@@ -469,11 +477,12 @@ class Engine:
         return int(lib.nd_engine_pending_count(self.handle))
 
     def begin_drain(self) -> None:
-        """Makes each connection close after its next reply that leaves no other pending."""
+        """Makes each client's connection close after its next reply that leaves no other pending."""
         lib.nd_engine_begin_drain(self.handle)
 
-    def close_connections(self) -> int:
-        return int(lib.nd_engine_close_all(self.handle))
+    def dismiss(self, whom: Dismissal, now_us: int) -> int:
+        """Closes connections once they have their replies. Repeat it, with a flush, until it returns 0."""
+        return int(lib.nd_engine_dismiss(self.handle, whom, now_us))
 
     # ---- commands that Python answers ----
 

@@ -451,6 +451,7 @@ class Supervisor:
         sync, exit."""
         self.notifier.notify("RELOADING=1" if self.restarts else "STOPPING=1")
         self.watch.stop(now_us())
+        self.shared.record_stop()
         for pid in self.pids:
             os.kill(pid, signal.SIGTERM)
 

@@ -108,6 +108,11 @@ class SharedResources:
         wake_all_processes(self.bells)
         return generation
 
+    def record_stop(self) -> None:
+        """Tells the workers that the coming signal goes to all of them, so that they wait for each other."""
+        for metrics in self._metrics:
+            metrics.node_is_stopping = 1
+
     def rows(self) -> int:
         """Returns the number of keys in all workers, from their last published metrics."""
         return sum(int(metrics.store_rows) for metrics in self._metrics)

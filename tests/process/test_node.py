@@ -5,7 +5,6 @@ import random
 import signal
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -85,31 +84,6 @@ def test_children_die_with_a_killed_supervisor(node: Node) -> None:
     pids = list(node.start().pids().values())
     os.kill(node.pid, signal.SIGKILL)
     wait_for(lambda: not any(alive(pid) for pid in pids), "children to die")
-
-
-def test_sigterm_under_load_ends_in_time_and_keeps_every_answer(node: Node) -> None:
-    node.start()
-    counted: dict[int, int] = {}
-
-    def load(number: int) -> None:
-        try:
-            with node.client(socket_timeout=5.0) as client:
-                while True:
-                    counted[number] = int(client.incr(f"count:{number}"))
-        except redis.RedisError:
-            return
-
-    threads = [threading.Thread(target=load, args=(number,)) for number in range(4)]
-    for thread in threads:
-        thread.start()
-    wait_for(lambda: len(counted) == 4 and min(counted.values()) > 20, "load")
-    assert node.stop() == 0
-    for thread in threads:
-        thread.join(10.0)
-    assert not node.find_log("child killed")
-    with node.start().client() as client:
-        for number, last in counted.items():
-            assert int(client.get(f"count:{number}")) in (last, last + 1)
 
 
 def fill(node: Node, value: int) -> None:

@@ -1,51 +1,108 @@
-"""The order of a worker's shutdown: its lane stays open while any command may still need it."""
+"""The order of a worker's shutdown: nothing closes while a command may still need it."""
 
-import asyncio
+from concurrent.futures import Future
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+import pytest
+
+from nodedb_node.native.engine import Dismissal
 from workers.runtime import shutdown
+from workers.runtime.stop_barriers import Barrier
+
+SECOND_US = 1_000_000
 
 
-async def let_tasks_run() -> None:
-    for _ in range(5):
-        await asyncio.sleep(0)
+class StoppingWorker:
+    """A Shutdown whose surroundings hold it up at every stage."""
 
-
-def test_the_lane_closes_after_other_nodes_and_other_workers_are_done(monkeypatch) -> None:
-    monkeypatch.setattr(shutdown, "PASSING_S", 0)
-    monkeypatch.setattr(shutdown, "now_us", lambda: 0)
-
-    async def run() -> None:
-        confirmed, node_has_clients = asyncio.Event(), Mock(return_value=True)
-        engine, lane = Mock(**{"pending.return_value": 1}), Mock(drained=False)
-        members = SimpleNamespace(announce_leaving=lambda _: confirmed.wait())
-        loop = Mock(create_task=asyncio.create_task)
-        ending = shutdown.Shutdown(
-            loop=loop,
-            engine=engine,
+    def __init__(self):
+        self.now_us = 0
+        self.connections = dict.fromkeys(Dismissal, 1)
+        self.barrier_of_others = 0
+        self.request = Future()
+        self.confirmation = Future()
+        self.lane = Mock(drained=False)
+        self.members = Mock()
+        self.loop = Mock(create_task=lambda _: self.confirmation)
+        self.engine = Mock(**{"pending.return_value": 1, "dismiss.side_effect": lambda whom, _: self.connections[whom]})
+        self.barriers = Mock(have_all_reached=lambda barrier: barrier <= self.barrier_of_others)
+        self.shutdown = shutdown.Shutdown(
+            loop=self.loop,
+            engine=self.engine,
             log=Mock(busy=False),
             turns=Mock(),
-            link=SimpleNamespace(lane=lane, members=members, reconciler=None),
+            link=SimpleNamespace(lane=self.lane, members=self.members, reconciler=None),
+            barriers=self.barriers,
+            drain_ms=8000,
             stop_services=Mock(),
-            node_has_clients=node_has_clients,
+            remote_requests=[self.request],
         )
 
-        async def steps_taken() -> list[bool]:
-            ending.advance()
-            await let_tasks_run()
-            ending.advance()
-            return [engine.close_connections.called, lane.drain.called, loop.stop.called]
+    def last_step(self):
+        self.shutdown.advance()
+        dismissed = self.engine.dismiss.call_args.args[0]
+        steps = {
+            "exit": self.loop.stop.called,
+            "lane": self.lane.drain.called,
+            "sidecars": dismissed is Dismissal.SIDECARS,
+            "other nodes": self.members.announce_leaving.called,
+            "clients": dismissed is Dismissal.CLIENTS,
+        }
+        return next((name for name, is_taken in steps.items() if is_taken), "idle clients")
 
-        ending.begin()
-        assert await steps_taken() == [False, False, False]
-        engine.pending.return_value = 0
-        assert await steps_taken() == [False, False, False], "the replies may still be on their way"
-        confirmed.set()
-        assert await steps_taken() == [True, False, False], "another worker's client may send a command here"
-        node_has_clients.return_value = False
-        assert await steps_taken() == [True, True, False]
-        lane.drained = True
-        assert await steps_taken() == [True, True, True]
+    def finish_own_work(self):
+        self.connections = dict.fromkeys(Dismissal, 0)
+        self.request.set_result(None)
+        self.confirmation.set_result(None)
+        self.engine.pending.return_value = 0
+        self.lane.drained = True
 
-    asyncio.run(run())
+
+@pytest.fixture
+def worker(monkeypatch):
+    made = StoppingWorker()
+    monkeypatch.setattr(shutdown, "now_us", lambda: made.now_us)
+    made.shutdown.begin()
+    made.now_us = shutdown.PASSING_US
+    return made
+
+
+def test_each_stage_waits_for_its_own_work(worker):
+    worker.barrier_of_others = Barrier.IDLE
+    assert worker.last_step() == "idle clients"
+    worker.now_us = SECOND_US
+    assert worker.last_step() == "clients"
+    worker.connections[Dismissal.CLIENTS] = 0
+    assert worker.last_step() == "clients"
+    worker.request.set_result(None)
+    assert worker.last_step() == "other nodes"
+    worker.confirmation.set_result(None)
+    assert worker.last_step() == "sidecars"
+    worker.connections[Dismissal.SIDECARS] = 0
+    assert worker.last_step() == "sidecars"
+    worker.engine.pending.return_value = 0
+    assert worker.last_step() == "lane"
+    worker.lane.drained = True
+    assert worker.last_step() == "exit"
+
+
+def test_an_idle_worker_waits_for_the_others_but_for_no_timer(worker):
+    worker.finish_own_work()
+    assert worker.last_step() == "clients"
+    for barrier, step in zip(Barrier, ("other nodes", "sidecars", "exit"), strict=True):
+        worker.barrier_of_others = barrier
+        assert worker.last_step() == step
+
+
+def test_only_a_worker_that_stops_alone_leaves_the_others(worker):
+    worker.finish_own_work()
+    worker.now_us = 4 * SECOND_US
+    assert worker.last_step() == "clients"
+    worker.barriers.is_node_stopping = False
+    assert worker.last_step() == "exit"
+
+
+def test_a_stuck_client_leaves_time_to_tell_the_other_nodes(worker):
+    worker.now_us = 5 * SECOND_US
+    assert worker.last_step() == "other nodes"

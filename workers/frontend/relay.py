@@ -63,6 +63,7 @@ class RequestRelay:
     def __init__(self, host: OwningWorker, sessions: RelaySessions, router: Router[EngineCatalog]) -> None:
         self._host, self._sessions, self._router = host, sessions, router
         self._tasks = Tasks()
+        self.remote_requests = Tasks()
         sessions.local_admin.defer = self._on_request
 
     def _on_request(self, question: Request | Routed, number: int) -> None:
@@ -77,7 +78,7 @@ class RequestRelay:
     def on_remote_request(self, arrival: ReceivedMessage, reply: Callable[[bytes], None]) -> None:
         """Serves a request from a worker of another node."""
         said = self._handle_request(DECODER.decode(arrival.body), is_own=False)
-        self._tasks.start(
+        self.remote_requests.start(
             self._await_and_reply(said, lambda error, answer: reply(msgspec.msgpack.encode((error, answer))))
         )
 

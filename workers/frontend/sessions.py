@@ -392,6 +392,7 @@ class CommandContext:
 
     def stop_node(self) -> None:
         log.info("a client requested shutdown", client=self.client_line())
+        self._sessions.host.engine.begin_drain()  # this connection closes before the signal arrives
         os.kill(self._sessions.host.boot.supervisor_pid, signal.SIGTERM)
 
 
