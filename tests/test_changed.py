@@ -3,6 +3,7 @@
 import pytest
 
 from tests import changed
+from tests.tiers import has_standard_tests
 
 
 @pytest.fixture(scope="module")
@@ -23,6 +24,17 @@ def suite():
         ("csrc/groups/scripts/run.c", "process/test_long_scripts.py"),
         ("csrc/groups/queues/forward.c", "process/test_three_nodes.py"),
         ("csrc/groups/queues/forward.c", "c/test_forward.c"),
+        ("csrc/groups/coordinator/batches.c", "process/test_distributed_transactions.py"),
+        ("csrc/groups/coordinator/batches.c", "sim/test_transactions.py"),
+        ("csrc/groups/queues/questions.c", "c/test_receipts.c"),
+        ("csrc/groups/queues/questions.c", "process/test_any_node.py"),
+        ("csrc/groups/queues/questions.c", "process/test_hand_over.py"),
+        ("csrc/turn/front.c", "process/test_client_tls.py"),
+        ("nodedb_node/membership/swim/a_new_file.py", "process/test_liveness.py"),
+        ("tests/process/conftest.py", "process/test_once.py"),
+        ("tests/process/toy_child.py", "process/test_supervisor.py"),
+        ("tests/clients/applications/jobs.py", "process/test_applications.py"),
+        ("tests/sim/specs/calm.toml", "sim/test_sim.py"),
     ],
 )
 def test_a_change_selects_its_tests_and_no_unrelated_one(suite, file, test):
@@ -30,11 +42,27 @@ def test_a_change_selects_its_tests_and_no_unrelated_one(suite, file, test):
     assert f"tests/{test}" in found and "tests/clocks/test_hlc.py" not in found
 
 
-def test_most_files_of_the_product_select_a_small_part_of_the_process_tests(suite):
-    files = sorted(path for folder in changed.PRODUCT for path in (changed.ROOT / folder).rglob("*.[pc]*"))
-    sample = [str(one.relative_to(changed.ROOT)) for one in files if one.suffix in (".py", ".c")][::20]
-    counts = sorted(sum("/process/" in test for test in suite.tests_for(one)) for one in sample)
-    assert 0 < counts[len(counts) // 2] < 20
+@pytest.mark.parametrize(
+    "file", ["csrc/a_new_layer/sql.c", "workers/a_new_file.py", "setup.py", "pyproject.toml", "tests/tiers.py"]
+)
+def test_a_change_of_unknown_reach_selects_every_python_test(suite, file):
+    assert suite.tests_for(file) >= {test for test in suite.tests if test.endswith(".py")}
+
+
+def test_every_source_file_selects_tests_and_the_product_runs_in_real_nodes(suite):
+    slow_process_tests = {test for test in suite.tests if not has_standard_tests(changed.ROOT / test)}
+    c_tests = {test for test in suite.tests if test.endswith(".c")}
+    for file in suite.sources:
+        found = suite.tests_for(file)
+        assert found or file.startswith(changed.OWN_COMMANDS), file
+        assert found & slow_process_tests or not file.startswith(changed.PRODUCT), file
+        assert found >= c_tests or not file.startswith("csrc/"), file
+
+
+def test_the_choice_is_narrow_where_the_reach_is_known(suite):
+    assert "tests/host/test_cgroup.py" not in suite.tests_for("csrc/groups/coordinator/batches.c")
+    assert "tests/process/test_kubernetes.py" not in suite.tests_for("workers/engines/sql/plan/bounds.py")
+    assert not suite.tests_for("docs/a-new-page.md")
 
 
 @pytest.mark.skipif(not (changed.ROOT / ".git").exists(), reason="needs a git checkout")
