@@ -15,10 +15,12 @@ from msgspec import Struct, msgpack
 from nodedb_node.native.kernels import slot_of_key
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
-from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, Leadership, LockReply
+from workers.engines.sql.locks.leases import ANNOUNCE_LOSS, LEASE_S, LOSS_KEY, Leadership, LockReply
 from workers.engines.sql.locks.server import LockServer
 from workers.engines.sql.locks.session_locks import UNREACHABLE, SessionLocks
 from workers.engines.sql.locks.table import Acquire, LockTable, Outcome, Strength
+from workers.engines.sql.txn.lock_loss import commit_while_locked
+from workers.engines.sql.txn.marks import UNKNOWN
 from workers.sidecar.link import Refused
 
 KEY_SHARE, SHARE, NO_KEY_UPDATE, UPDATE = Strength
@@ -162,6 +164,39 @@ def test_an_advisory_lock_has_one_holder_through_partitions_and_new_leaders(seed
 
     simulate(main())
     assert counts["kept"] and counts["lost"]
+
+
+def test_a_lost_advisory_lock_is_not_passed_on_behind_its_session():
+    async def main():
+        network = Network(1)
+        network.is_calm = True
+        holder, other = (SessionLocks(network.client(node), 30) for node in (1, 2))
+        await holder.acquire_advisory("a", UPDATE, None, True)
+        network.cut = {1}
+        holder.on_loss = network.cut.clear  # the link returns before the lease ends at the table
+        await asyncio.sleep(2 * LEASE_S)
+        assert not await other.acquire_advisory("a", UPDATE, None, False)
+        await holder.release_all_advisory()
+        assert await other.acquire_advisory("a", UPDATE, None, False)
+        with pytest.raises(SqlError, match="lost an advisory lock"):
+            await holder.are_still_held()
+
+    simulate(main())
+
+
+def test_a_commit_with_an_unknown_outcome_is_stopped_before_its_advisory_lock_is_free():
+    async def main():
+        locks = SessionLocks(Network(1).client(1), 30)
+        await locks.acquire_advisory("a", UPDATE, 0, True)
+        keys = AsyncMock()
+        keys.watch_key_versions.return_value = {LOSS_KEY: b"mark"}
+        keys.commit.side_effect = SqlError(*UNKNOWN)
+        keys.commit_without_watch.side_effect = [SqlError(*UNKNOWN), None]
+        with pytest.raises(SqlError, match="unknown"):
+            await commit_while_locked(keys, locks, {}, [(b"DEL", b"row")], needs_row_locks=False)
+        assert [call.args for call in keys.commit_without_watch.await_args_list] == [(ANNOUNCE_LOSS,)] * 2
+
+    simulate(main())
 
 
 def test_the_loss_of_a_row_lock_ends_a_mark_and_is_known_to_its_holder():

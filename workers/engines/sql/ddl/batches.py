@@ -14,6 +14,7 @@ from typing import TypeVar
 
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.session_locks import SessionLocks
 from workers.engines.sql.read.owned_reads import CachingRowReader
 from workers.engines.sql.schema.owned_keys import buckets_prefix
 from workers.engines.sql.schema.table import Table
@@ -59,15 +60,24 @@ class BatchRunner:
         fences: SchemaFenceCache,
         check_cancelled: Callable[[], None],
         log: UndoLog | None = None,
+        locks: SessionLocks | None = None,
     ) -> None:
-        """`log` is the undo log of the transaction that the batches belong to."""
-        self.transaction, self.fences, self._check_cancelled = Transaction(connections), fences, check_cancelled
+        """`log` is the undo log of the transaction that the batches belong to. With `locks`, each batch is a commit of
+        that session."""
+        self.transaction = Transaction(connections, locks)
+        self.fences = fences
+        self._check_cancelled = check_cancelled
+        self._locks = locks
         self._connections, self._size, self.log = connections, KEYS_MAX, log or UndoLog()
 
     def nested_runner(self, ignores_cancel: bool = False) -> BatchRunner:
         """Returns another runner, whose batches can run while one of this runner's is open."""
         return BatchRunner(
-            self._connections, self.fences, (lambda: None) if ignores_cancel else self._check_cancelled, self.log
+            self._connections,
+            self.fences,
+            (lambda: None) if ignores_cancel else self._check_cancelled,
+            self.log,
+            self._locks,
         )
 
     async def scan_keys(self, *prefixes: str) -> AsyncIterator[list[bytes]]:

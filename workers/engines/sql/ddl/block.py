@@ -18,6 +18,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from msgspec import structs
 
 from workers.engines.sql.ddl.batches import retry_transient
+from workers.engines.sql.ddl.leases import PUBLICATION
 from workers.engines.sql.locks.session_locks import WHOLE_TRANSACTION, SessionLocks, table_lock_name
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.schema.claims import tables_by_name
@@ -27,8 +28,9 @@ from workers.engines.sql.txn.fences import bump_schema_fences
 from workers.engines.sql.txn.marks import ConnectionPool, KeyClient
 from workers.engines.sql.txn.transaction import StatementStep, Transaction
 from workers.engines.sql.txn.undo_log import SET, UndoLog
-from workers.engines.sql.wire import CatalogChange, Changes, ClaimTables, EndClaims, Redefine, RestoreTables
+from workers.engines.sql.wire import CatalogChange, Changes, ClaimTables, Declare, EndClaims, Redefine, RestoreTables
 
+SINGLE_CHANGE = PUBLICATION + 1  # the step for the lock of a block within a publication
 T = TypeVar("T")
 
 
@@ -89,11 +91,44 @@ class DdlTransactionBlock:
     async def latest_definitions(self, names: frozenset[str] | None) -> list[Table]:
         return await self._catalog.latest_definitions(names, self.transaction_id)
 
-    async def redefine(self, asked: Redefine) -> None:
-        """Publishes new definitions, after claiming their tables if a block is open. Raises RestartStatement."""
-        asked = structs.replace(asked, block=self.transaction_id)
-        if not self.transaction_id or asked.is_trial:
+    async def declare(self, asked: Declare) -> None:
+        """Creates or drops tables over a prefix."""
+        if self.transaction_id:
+            await self._catalog.change_catalog(structs.replace(asked, block=self.transaction_id))
+        else:
+            await self._commit_change(asked)
+
+    async def _commit_change(self, asked: Declare | Redefine) -> None:
+        """Changes the catalog outside a block. The catalog checks no marks, so under an advisory lock the change gets
+        a block of its own. That ends at once, and the table stays usable while an index is built."""
+        if not self._locks.relies_on_advisory:
             await self._catalog.change_catalog(asked)
+            return
+        log = UndoLog(await self._lock_new_block(SINGLE_CHANGE))
+        try:
+            await self._run_with_key_client(log.begin)
+            await self._catalog.change_catalog(structs.replace(asked, block=log.block))
+            await Transaction(self._catalog.connections, self._locks).commit(log)
+        finally:
+            try:
+                await self.finish(log.block)
+            finally:
+                self._locks.release(SINGLE_CHANGE)
+
+    async def _lock_new_block(self, step: int) -> int:
+        number = 1 + secrets.randbits(62)
+        await self._locks.acquire({_block_lock_name(number): Strength.UPDATE}, step)
+        return number
+
+    async def redefine(self, asked: Redefine, is_cleanup: bool = False) -> None:
+        """Publishes new definitions, after claiming their tables if a block is open. A cleanup is right even after the
+        loss of a lock. Raises RestartStatement."""
+        asked = structs.replace(asked, block=self.transaction_id)
+        if asked.is_trial or (is_cleanup and not self.transaction_id):
+            await self._catalog.change_catalog(asked)
+            return
+        if not self.transaction_id:
+            await self._commit_change(asked)
             return
         names = {one.name.lower() for one in (*asked.tables, *asked.removed) if one.version > 1}
         await self.claim_tables(names - self._readable)
@@ -118,9 +153,7 @@ class DdlTransactionBlock:
                 await self._fetch_uncommitted_ddl(self.transaction_id),
             )
         else:
-            number = 1 + secrets.randbits(62)
-            await self._locks.acquire({_block_lock_name(number): Strength.UPDATE}, WHOLE_TRANSACTION)
-            self.log.block = number
+            self.log.block = await self._lock_new_block(WHOLE_TRANSACTION)
             await self._run_with_key_client(self.log.begin)
         definitions = {name: current for name, (_, current) in changes.items()}
         self._checkpoints.append(Checkpoint([*self._transaction.steps], records, definitions))

@@ -59,7 +59,7 @@ class Catalog(Protocol):
     """The definitions that all nodes share. Methods raise SqlError."""
 
     async def latest_definitions(self, names: frozenset[str] | None) -> list[Table]: ...
-    async def redefine(self, asked: Redefine) -> None: ...
+    async def redefine(self, asked: Redefine, is_cleanup: bool = False) -> None: ...
 
 
 class Settle(Protocol):
@@ -105,7 +105,9 @@ class SchemaChanger:
         finally:
             self._drain.end()
 
-    async def _store_definitions(self, tables: Sequence[Table], fences: bool = True) -> list[Table]:
+    async def _store_definitions(
+        self, tables: Sequence[Table], fences: bool = True, is_cleanup: bool = False
+    ) -> list[Table]:
         """Stores the next versions of these tables, and returns them. After the fences no older one is used."""
         wanted = [structs.replace(table, version=table.version + 1) for table in tables]
         names, attempts = frozenset(table.name.lower() for table in tables), 0
@@ -121,7 +123,7 @@ class SchemaChanger:
             attempts += 1
             if attempts == 1 or len(await fetch_stored_tables()) < len(wanted):  # the reply may have been lost
                 try:
-                    await self._catalog.redefine(Redefine(self._user, wanted))
+                    await self._catalog.redefine(Redefine(self._user, wanted), is_cleanup)
                 except SqlError as error:  # an earlier attempt may have been applied late
                     if attempts == 1 or error.code != "55006" or len(await fetch_stored_tables()) < len(wanted):
                         raise
@@ -224,7 +226,7 @@ class SchemaChanger:
         with suppress(TableRedefined):  # another statement has published a newer version, and takes over
             await self._batches.delete_prefix(table, table.prefix)
             await self._batches.delete_index_entries(table)
-            await retry_transient(partial(self._catalog.redefine, Redefine(self._user, [], [table])))
+            await retry_transient(partial(self._catalog.redefine, Redefine(self._user, [], [table]), is_cleanup=True))
 
     # ---- changes ----
 
@@ -357,7 +359,7 @@ class SchemaChanger:
         try:
             with suppress(SqlError):  # a failed change must not stay, even if its statement cannot wait any longer
                 await self._drain.begin(table.name for table in restored)
-            restored = await self._store_definitions(restored)
+            restored = await self._store_definitions(restored, is_cleanup=True)
         finally:
             self._drain.end()
         for before, table in zip(failed, restored, strict=True):

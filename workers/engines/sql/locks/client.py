@@ -38,9 +38,16 @@ class Request:
     outcome: asyncio.Future[Outcome | None]  # None: the cluster has no lock table yet
     is_probe: bool = False  # it is released in the call that acquires it
     on_loss: Callable[[], None] | None = None
+    is_lost: bool = False  # `on_loss` was called
     is_interrupted: bool = False  # another session may have had its locks since they were granted
     term: int = 0  # of the table that last granted it
     moved_s: float = 0.0  # when its wait last made progress
+
+    def report_loss(self) -> None:
+        """The request stays until its session releases it, since a commit may be under way."""
+        if self.on_loss and self.outcome.done() and not self.is_lost:
+            self.is_lost = True
+            self.on_loss()
 
 
 class LockClient:
@@ -177,14 +184,20 @@ class LockClient:
                 del self._requests[ticket]
             if not request.outcome.done():
                 request.outcome.set_result(outcome)
-            elif outcome is not Outcome.GRANTED and request.on_loss:
-                request.on_loss()
+            elif outcome is not Outcome.GRANTED:
+                request.report_loss()
 
     def _register_with_server(self, registration: int) -> None:
         """Sends all requests again under a new registration, beginning with the locks that were held."""
         self._registration, self._received = registration, 0
         self._unsent.clear()
         for request in sorted(self._requests.values(), key=lambda one: not one.outcome.done()):
+            if 0 < request.term == self._term:  # this table has ended the lease, whatever the clock here says
+                request.report_loss()
+            if request.is_lost:
+                self._reclaiming.discard(request.wanted.ticket)
+                del self._requests[request.wanted.ticket]
+                continue
             if request.outcome.done():
                 request.wanted = structs.replace(request.wanted, waits=False, needs_grace=False, is_reclaim=True)
                 self._reclaiming.add(request.wanted.ticket)
@@ -193,6 +206,4 @@ class LockClient:
     def _check_lease(self, now_s: float) -> None:
         if now_s >= self._trusted_until_s:
             for request in [*self._requests.values()]:
-                if request.on_loss and request.outcome.done():
-                    request.on_loss()
-                    self.release(request)
+                request.report_loss()

@@ -18,6 +18,7 @@ from workers.engines.sql.locks.table import Acquire, LockTable, Outcome
 
 LEASE_S = 10.0
 LOSS_KEY = b"sql:index:{3560}:locks lost"  # a key in vShard 0 that is written before a lost lock is granted again
+ANNOUNCE_LOSS = (b"nd.sql.set", LOSS_KEY, b""), (b"del", LOSS_KEY)
 
 
 class LockCall(Struct, frozen=True, tag="locks"):

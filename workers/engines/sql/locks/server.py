@@ -11,7 +11,14 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, Leadership, LeasedLockTable, LockCall, LockReply
+from workers.engines.sql.locks.leases import (
+    ANNOUNCE_LOSS,
+    LEASE_S,
+    Leadership,
+    LeasedLockTable,
+    LockCall,
+    LockReply,
+)
 from workers.resp import ReplyError
 from workers.sidecar.link import Refused
 from workers.tasks import Tasks
@@ -121,7 +128,7 @@ class LockServer:
     async def _announce_lost_locks(self) -> None:
         async with self._announcing:
             if (loss := self._last_loss) != self._announced:
-                replies = await asyncio.gather(self._run([b"nd.sql.set", LOSS_KEY, b""]), self._run([b"del", LOSS_KEY]))
+                replies = await asyncio.gather(*(self._run([*command]) for command in ANNOUNCE_LOSS))
                 if failed := [one for one in replies if one.startswith(b"-")]:
                     raise Refused(failed[0][1:-2].decode())
                 self._announced = loss

@@ -26,6 +26,7 @@ DEADLOCK = "40P01", "deadlock detected", "run the transaction again"
 LOCK_TIMEOUT = "55P03", "canceling statement due to lock timeout"
 STATEMENT_TIMEOUT = "57014", "canceling statement due to statement timeout"
 UNREACHABLE = "40001", "the cluster's lock table cannot be reached", "nothing was written: try again"
+ADVISORY_LOST = "57P01", "terminating connection because it has lost an advisory lock"
 TOO_MANY = "54000", f"a session can hold at most {HELD_MAX} locks, and {ADVISORY_MAX} advisory locks"
 
 
@@ -49,6 +50,7 @@ class SessionLocks:
         self.progress_restarts_timeout = False
         self.waited_s = 0.0  # the running statement's time in lock waits; every grant increases it
         self.on_loss: Callable[[], None] = lambda: None  # is called when an advisory lock is lost
+        self._has_lost_advisory = False
         self._statement_ends_s = math.inf
         self._woken: asyncio.Future[None] | None = None  # during a wait
         self._is_cancelled = False
@@ -121,8 +123,12 @@ class SessionLocks:
         return request.outcome.result() is Outcome.GRANTED
 
     async def are_still_held(self) -> bool:
-        """Whether the lock table confirms that the transaction has held its locks without a break."""
-        await self.are_free({})
+        """Whether the lock table confirms that the transaction has held its locks without a break. Raises SqlError
+        if the session has ever lost an advisory lock."""
+        if not self._has_lost_advisory:
+            await self.are_free({})
+        if self._has_lost_advisory:
+            raise SqlError(*ADVISORY_LOST)
         return not any(one.is_interrupted and not one.on_loss for _, one in self._requests)
 
     async def _flush_releases(self) -> None:
@@ -131,6 +137,15 @@ class SessionLocks:
             await self.are_free({})
 
     # ---- advisory locks ----
+
+    @property
+    def relies_on_advisory(self) -> bool:
+        """Whether the session or its transaction has an advisory lock, or has lost one."""
+        return self._has_lost_advisory or bool(self._advisory) or any(one.on_loss for _, one in self._requests)
+
+    def _note_advisory_loss(self) -> None:
+        self._has_lost_advisory = True
+        self.on_loss()
 
     async def acquire_advisory(self, name: str, strength: Strength, step: int | None, waits: bool) -> bool:
         """Without a step, the lock outlasts the transaction, and must be released as often as it was taken."""
@@ -173,7 +188,7 @@ class SessionLocks:
         if waits and self.timeout_ms and (request := await self._request_locks(locks, False, is_advisory)):
             return request
         request = self._client.acquire(Acquire(next(self._client.numbers), self._session, locks, waits, is_advisory))
-        request.on_loss = self.on_loss if is_advisory else None
+        request.on_loss = self._note_advisory_loss if is_advisory else None
         try:
             await self._wait_for_grant(request)
         except BaseException:

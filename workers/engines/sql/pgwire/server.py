@@ -20,6 +20,7 @@ from cryptography import x509
 from nodedb_node import log
 from nodedb_node.host.inboxes import Inbox
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.session_locks import ADVISORY_LOST
 from workers.engines.sql.pgwire.activity import ActivityMeter
 from workers.engines.sql.pgwire.balancer import Balancer, ConnectionCounts
 from workers.engines.sql.pgwire.dispatch import Dispatcher
@@ -53,7 +54,7 @@ FULL = "53300", "too many clients are connected", "close some, or raise [sql] co
 ENDING = SqlError("57P01", "the node is shutting down: reconnect in a moment")
 KILLED = SqlError("57P01", "terminating connection due to administrator command")
 REVOKED = SqlError("28000", "terminating connection because its certificate was revoked")
-LOCK_LOST = SqlError("57P01", "terminating connection because it has lost an advisory lock")
+LOCK_LOST = SqlError(*ADVISORY_LOST)
 IDLE = SqlError("25P03", "terminating connection due to idle-in-transaction timeout")
 REVOCATIONS_S = 0.5  # the interval between checks for revoked certificates
 

@@ -144,7 +144,7 @@ class Definitions:
         return ""
 
     async def run_declaration(self, text: str) -> None:
-        await self._state.node.change_catalog(Declare(self._state.user, text, self._state.block.transaction_id))
+        await self._state.block.declare(Declare(self._state.user, text))
 
     async def _select_without_parameters(self, text: str, scope: QueryScope) -> pa.Table:
         return await self._queries.query_rows(text, (), scope)

@@ -118,7 +118,7 @@ class SessionState:
             raise SqlError(*REFUSALS[self.mode])
 
     def batch_runner(self) -> BatchRunner:
-        return BatchRunner(self.node.connections, self.node.fences, self.check_cancelled)
+        return BatchRunner(self.node.connections, self.node.fences, self.check_cancelled, locks=self.locks)
 
     def query_runner(self, frame: EvaluationInputs) -> PlannedQueryRunner:
         return PlannedQueryRunner(self.transaction, self.node.fences, KeyClient(self.node.connections), frame)

@@ -24,7 +24,6 @@ import pyarrow as pa
 from nodedb_node.membership import levels
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.locks.leases import LOSS_KEY
 from workers.engines.sql.locks.session_locks import SessionLocks, key_lock_name, table_lock_name
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.locking import LockMode
@@ -34,6 +33,7 @@ from workers.engines.sql.schema.owned_keys import fences_prefix, index_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import Command, ForeignKey, Table
 from workers.engines.sql.txn.fences import Newest
+from workers.engines.sql.txn.lock_loss import commit_while_locked
 from workers.engines.sql.txn.marks import (
     CONFLICT,
     NEVER_HOLDS,
@@ -422,7 +422,11 @@ class Transaction:
         if step := self._restarts.get(sequence.key):
             step.sequences[sequence.key] = counter
         else:
-            await self.keys.commit_without_watch([(b"SET", sequence.key.encode(), b"%d" % counter)])
+            commands = [(b"SET", sequence.key.encode(), b"%d" % counter)]
+            if self._locks and self._locks.relies_on_advisory:
+                await commit_while_locked(self.keys, self._locks, {}, commands, needs_row_locks=False)
+            else:
+                await self.keys.commit_without_watch(commands)
         if is_used:
             self.last_values[sequence.identity] = value
 
@@ -617,19 +621,14 @@ class Transaction:
                     raise
         return await self._commit(marked, [compare_command([*self._ranges], is_guard=True), *commands], log)
 
-    async def _watch_for_lock_loss(self, log: UndoLog | None) -> Marks:
-        """Watches LOSS_KEY if a row is locked but unchanged, or if a renewed mark may hide a change that was undone.
-        Otherwise two holders of a lost lock could both commit."""
+    def _needs_row_locks(self, log: UndoLog | None) -> bool:
+        """Whether the marks could miss that a lock was lost: a row is locked but unchanged, or a renewed mark may hide
+        a change that was undone."""
         steps = self._steps
-        if self._locks is None or (len(steps) == 1 and not log):
-            return {}
+        if len(steps) == 1 and not log:
+            return False
         changed = {key for step in steps for key in step.rows.keys() - step.maybe_unchanged}
-        if not (self._renewal.has_renewed or any(step.locks or step.maybe_unchanged - changed for step in steps)):
-            return {}
-        marks = await self.keys.watch_key_versions([LOSS_KEY])
-        if not await self._locks.are_still_held():
-            raise ReadsInvalidated
-        return marks
+        return self._renewal.has_renewed or any(step.locks or step.maybe_unchanged - changed for step in steps)
 
     async def _commit(self, marked: list[MarkedKey], commands: list[Command], log: UndoLog | None) -> None:
         """Commits, and retries while marks can be renewed, or the conflicts are updates of parent rows that still
@@ -644,8 +643,7 @@ class Transaction:
                     parents = await self._prepare_commit_retry(marked, parents)
                 marks = parents | self._renewal.latest_marks(marked)
                 marks |= await log.watch_for_rollback(self.keys) if log else {}
-                marks |= await self._watch_for_lock_loss(log) if commands else {}
-                return await self.keys.commit(marks, commands)
+                return await commit_while_locked(self.keys, self._locks, marks, commands, self._needs_row_locks(log))
             except SqlError as error:
                 if type(error) is not SqlError or error.code not in TRANSIENT:  # the subclasses are final
                     raise

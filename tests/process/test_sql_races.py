@@ -1,0 +1,100 @@
+"""Races between SQL sessions, in an order that the test chooses."""
+
+import itertools
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.process.lock_probes import PAUSED_USER, TRANSACTION_BYTES, LockProbes
+from tests.process.node import ROOT, Node, wait_for
+from tests.process.test_postgresql import again, connected
+from tests.process.test_sql_blocks import outcome
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture(scope="module")
+def probes(tmp_path_factory):
+    return LockProbes(tmp_path_factory.mktemp("probes"))
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory, probes):
+    with Node(tmp_path_factory.mktemp("node"), workers=1, env=probes.node_environment(ROOT)) as running:
+        running.settings |= {"sql.port": running.port + 9, "clients.deadline_ms": 30_000}
+        yield running.start()
+
+
+# ---- a lost advisory lock ----
+
+SESSION_LOCK = "SELECT pg_advisory_lock(1)"
+BLOCK_LOCK = "BEGIN; SELECT pg_advisory_xact_lock(1)"
+COUNT = "SELECT count(*) FROM t"
+LARGE_INSERT = f"INSERT INTO t SELECT repeat('x', {TRANSACTION_BYTES // 3}) FROM range(3)"
+MANY_ROWS = f"INSERT INTO t SELECT 'x' FROM range({TRANSACTION_BYTES // 70})"
+COMMITS = {  # what precedes the commit; the commit; a query that shows it. {0} differs with each point.
+    "block": (f"{BLOCK_LOCK}; INSERT INTO t VALUES ('a')", "COMMIT", COUNT),
+    "shared lock": ("SELECT pg_advisory_lock_shared(1); BEGIN; INSERT INTO t VALUES ('a')", "COMMIT", COUNT),
+    "statement": (SESSION_LOCK, "INSERT INTO t VALUES ('a')", COUNT),
+    "copy": (SESSION_LOCK, "COPY t FROM STDIN", COUNT),
+    "large write": (SESSION_LOCK, LARGE_INSERT, COUNT),
+    "large truncate": (f"{MANY_ROWS}; {SESSION_LOCK}", "TRUNCATE t", COUNT),
+    "setval": (SESSION_LOCK, "SELECT setval('s', 10 + {0})", "SELECT last_value FROM s"),
+    "ddl in a block": (BLOCK_LOCK + "; CREATE TABLE a{0} (n int)", "COMMIT", "SHOW TABLES"),
+    "create": (SESSION_LOCK, "CREATE TABLE b{0} (n int)", "SHOW TABLES"),
+    "declare": (SESSION_LOCK, "CREATE TABLE c{0} (n int) WITH (prefix = 'c:')", "SHOW TABLES"),
+    "alter": (SESSION_LOCK, "ALTER TABLE altered ADD n{0} int", "SELECT n{0} FROM altered"),
+}
+
+
+@pytest.fixture(scope="module")
+def successor(node):
+    with connected(node) as session, node.client() as keys:
+        keys.execute_command(f"ACL SETUSER {PAUSED_USER} on >secret ~* +@all")
+        again(lambda: session.execute("CREATE TABLE t (s text); CREATE TABLE altered (s text); CREATE SEQUENCE s"))
+        yield session
+
+
+def execute_or_copy(session, text):
+    if text.startswith("COPY"):
+        with session.cursor().copy(text) as copy:
+            copy.write("a\n")
+    else:
+        session.execute(text)
+
+
+@pytest.mark.parametrize("kind", COMMITS)
+def test_nothing_is_committed_after_the_next_holder_has_an_advisory_lock(node, probes, successor, kind):
+    """The holder loses its lock at each point of its commit in turn, and finally at none."""
+    for point in itertools.count():
+        preparation, commit, query = (text.format(point) for text in COMMITS[kind])
+        probes.closed.unlink(missing_ok=True)
+        with connected(node, user=PAUSED_USER, password="secret") as holder, ThreadPoolExecutor(1) as pool:
+            holder.execute(preparation)
+            before = outcome(successor, query)
+            probes.countdown.write_text(str(point))
+            committing = pool.submit(execute_or_copy, holder, commit)
+            wait_for(lambda done=committing.done: done() or probes.pause.exists(), "the pause", 90)
+            probes.countdown.unlink(missing_ok=True)
+            was_paused = probes.pause.exists()
+            try:
+                if was_paused:
+                    successor.execute("SELECT pg_advisory_xact_lock(1)")
+                seen = outcome(successor, query)
+            finally:
+                probes.pause.unlink(missing_ok=True)
+        wait_for(probes.closed.exists, "the end of the session", 90)
+        assert outcome(successor, query) == seen, point
+        assert committing.exception() or seen != before, point
+        if not was_paused:
+            assert point > 0 and not committing.exception()
+            return
+
+
+def test_the_holder_of_an_advisory_lock_builds_an_index_and_undoes_a_failed_one(node):
+    with connected(node) as holder:
+        holder.execute(f"{SESSION_LOCK}; CREATE TABLE twice (n int); INSERT INTO twice VALUES (1), (1)")
+        assert outcome(holder, "CREATE UNIQUE INDEX by_n ON twice (n)") == "23505"
+        holder.execute("CREATE INDEX CONCURRENTLY by_n ON twice (n)")
+        assert "by_n" in str(outcome(holder, "EXPLAIN SELECT * FROM twice WHERE n = 1"))
+        holder.execute("DROP TABLE twice")
