@@ -2,13 +2,18 @@
 
 import itertools
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
+import psycopg
 import pytest
 
 from tests.process.lock_probes import PAUSED_USER, TRANSACTION_BYTES, LockProbes
 from tests.process.node import ROOT, Node, wait_for
+from tests.process.postgresql import postgresql
 from tests.process.test_postgresql import again, connected
 from tests.process.test_sql_blocks import outcome
+from tests.seeds import rounds
+from tests.sql.interleavings import NODE_SCHEMA, WITNESS_SCHEMA, Interleaving, SessionPair
 
 pytestmark = pytest.mark.process
 
@@ -98,3 +103,58 @@ def test_the_holder_of_an_advisory_lock_builds_an_index_and_undoes_a_failed_one(
         holder.execute("CREATE INDEX CONCURRENTLY by_n ON twice (n)")
         assert "by_n" in str(outcome(holder, "EXPLAIN SELECT * FROM twice WHERE n = 1"))
         holder.execute("DROP TABLE twice")
+
+
+# ---- interleavings, compared with PostgreSQL ----
+
+
+@pytest.fixture(scope="module")
+def sessions(node):
+    with postgresql(more_settings=["--autovacuum=off"]) as address, ExitStack() as stack:
+        pairs = [
+            SessionPair(
+                stack.enter_context(connected(node, prepare_threshold=None)),
+                stack.enter_context(psycopg.connect(address, autocommit=True)),
+            )
+            for _ in range(3)
+        ]
+        again(lambda: pairs[0].node.execute("; ".join(NODE_SCHEMA)))
+        pairs[0].witness.execute("; ".join(WITNESS_SCHEMA))
+        yield pairs
+
+
+def test_random_interleavings(sessions, probes):
+    for rng in rounds(25):
+        with Interleaving(sessions[: rng.choice([2, 3])], probes.count_waiters) as interleaving:
+            interleaving.run_randomly(rng, 16)
+
+
+DELETE_PARENT = "DELETE FROM parents WHERE id = 1"
+RACES = [  # the statements of an open block, and then that of another session
+    (DELETE_PARENT, "INSERT INTO parents VALUES (1, 3, 0) ON CONFLICT DO NOTHING"),
+    (DELETE_PARENT, "INSERT INTO parents VALUES (3, 1, 0)"),
+    (DELETE_PARENT, "UPDATE parents SET code = 2 WHERE id = 1"),
+    ("DELETE FROM hashes WHERE key = 'h:1'", "INSERT INTO hashes VALUES ('h:1', 0) ON CONFLICT DO NOTHING"),
+    ("INSERT INTO parents VALUES (3, 3, 0)", "INSERT INTO parents VALUES (3, 1, 0) ON CONFLICT (id) DO NOTHING"),
+    ("SELECT * FROM parents WHERE id = 1 FOR UPDATE", "INSERT INTO parents VALUES (1, 1, 0) ON CONFLICT DO NOTHING"),
+    ("SELECT * FROM parents WHERE id = 1 FOR KEY SHARE", "UPDATE parents SET n = 5 WHERE id = 1"),
+    ("SELECT * FROM parents WHERE id = 1 FOR KEY SHARE", "UPDATE parents SET code = 3 WHERE id = 1"),
+    ("SELECT * FROM parents WHERE id = 1 FOR UPDATE", "INSERT INTO by_code VALUES (1, 1)"),
+    (
+        "UPDATE parents SET n = 5 WHERE id = 1",
+        "INSERT INTO parents VALUES (1, 1, 1) ON CONFLICT (id) DO UPDATE SET n = 1 WHERE parents.n <> 1",
+    ),
+    ("DELETE FROM plain WHERE id = 1", "DELETE FROM parents WHERE id = 2"),
+    ("TRUNCATE plain", "DELETE FROM parents WHERE id = 2"),
+    ("TRUNCATE plain", "INSERT INTO plain VALUES (1, 1) ON CONFLICT DO NOTHING"),
+    ("INSERT INTO postponed VALUES (1, 1); SET CONSTRAINTS ALL IMMEDIATE", DELETE_PARENT),
+]
+
+
+@pytest.mark.parametrize(("first", "second"), RACES)
+def test_an_outcome_waits_for_the_rows_that_decide_it(sessions, probes, first, second):
+    with Interleaving(sessions[:2], probes.count_waiters) as interleaving:
+        interleaving.run(0, "INSERT INTO plain VALUES (1, 2)")
+        interleaving.run(0, f"BEGIN; {first}")
+        interleaving.run(1, second)
+        interleaving.finish()

@@ -35,6 +35,11 @@ def key_lock_name(key: str) -> str:
     return f"key {key}" if len(key) <= NAME_CHARS_MAX else f"hash {hashlib.sha256(key.encode()).hexdigest()}"
 
 
+def change_lock_name(key: str) -> str:
+    """The name of a second lock on a committed row, which tells its writer from a session that has only locked it."""
+    return f"change of {key_lock_name(key)}"
+
+
 def table_lock_name(table: str) -> str:
     """Returns the name of a table's lock, which is shared for writes and exclusive for DDL."""
     return f"table {table.lower()}"
@@ -112,6 +117,15 @@ class SessionLocks:
         if request := await self._request_locks([(name, Strength.SHARE)], waits):
             self._client.release(request)
         return request is not None and request.outcome.result() is Outcome.GRANTED
+
+    async def wait_until_free(self, names: list[str]) -> None:
+        """Waits for the exclusive holder of each lock in turn, and holds none of them meanwhile."""
+        if len(names) == 1:
+            await self.is_free(names[0], waits=True)
+        elif len(names) > LOCKS_MAX or (names and not await self.are_free(dict.fromkeys(names, Strength.SHARE))):
+            middle = len(names) // 2
+            await self.wait_until_free(names[:middle])
+            await self.wait_until_free(names[middle:])
 
     async def are_free(self, wanted: Wanted) -> bool:
         """Whether the lock table could grant these locks now."""

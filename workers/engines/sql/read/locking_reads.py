@@ -6,7 +6,7 @@ and leaves out those that no longer meet its conditions.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import TypeVar
 
@@ -32,7 +32,7 @@ from workers.engines.sql.plan.by_index import Row
 from workers.engines.sql.read.selections import mark_unchanged_rows
 from workers.engines.sql.run.execute import LockedView
 from workers.engines.sql.schema.table import Table
-from workers.engines.sql.txn.marks import NEVER_HOLDS, Marks
+from workers.engines.sql.txn.marks import NEVER_HOLDS, Marks, key_exists
 from workers.engines.sql.txn.transaction import READS_TOO_MUCH, ROWS_MAX, StatementStep, Transaction
 from workers.engines.sql.values.storing import Texts
 
@@ -78,9 +78,18 @@ class RowLocker:
             self._locks.release(self._number)
             await self._lock_tables(text, tables)
             return text, {}
-        self._step.locked = self._step.taken
-        self._transaction.add_step(self._step)
+        self._add_step(self._step.taken, self._step.maybe_unchanged)
         return plain, self._views
+
+    def _add_step(self, marks: Marks, keys: Iterable[str]) -> None:
+        """Has the commit check the locked rows. Under FOR KEY SHARE others may update a row, so it must only exist."""
+        step = StatementStep(taken=marks, maybe_unchanged={*keys})
+        for name, mark in marks.items():
+            if self.commits_at_once or not self._locks.not_yet_held({key_lock_name(name.decode()): Strength.SHARE}):
+                step.locked[name] = mark
+            elif key_exists(mark):
+                step.parents[name] = mark
+        self._transaction.add_step(step)
 
     async def _planned_locks(self, statement: postgres.Statement, table: str, keys: list[str]) -> Wanted:
         """The locks of a plan's rows; none if its clause has options."""
@@ -104,7 +113,7 @@ class RowLocker:
         if not self.commits_at_once and await self._transaction.keys.changed_keys(marks):
             return False
         own = {key: marks[key] for key in map(str.encode, keys) if key in marks}
-        self._transaction.add_step(StatementStep(taken=own, locked=own, maybe_unchanged={*keys}))
+        self._add_step(own, keys)
         return True
 
     async def claim_rows(
@@ -130,7 +139,7 @@ class RowLocker:
                 if len(rows) < wanted + spare:
                     break
                 spare *= 4
-        self._transaction.add_step(StatementStep(taken=held, locked=held, maybe_unchanged={*claimed}))
+        self._add_step(held, claimed)
         return claimed
 
     async def _lock_tables(self, text: str, tables: frozenset[str]) -> None:

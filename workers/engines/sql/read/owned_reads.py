@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from itertools import starmap
 from typing import Any
 
+from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
@@ -80,6 +81,7 @@ class CachingRowReader:
         """A reader for a later step of the same statement."""
         found = CachingRowReader(self._transaction, self._fences, step)
         found._earlier = earlier
+        step.dependencies = self.step.dependencies
         return found
 
     async def load_rows_and_entries(
@@ -220,6 +222,20 @@ class CachingRowReader:
             return self._members[entry] if exists is None else {entry} if exists else set()
         changes = self._uncommitted_index_members(entry)
         return {key for key in self._members[entry] | changes.keys() if changes.get(key, True)}
+
+    def depend_on_unique_value(self, entry: str) -> None:
+        """Notes which committed row has a loaded value, unless the transaction has taken it from that row."""
+        if (committed := self._members.get(entry)) is None:
+            return
+        if not committed:
+            self.step.dependencies.holders[entry] = None
+        elif holders := committed & self.row_keys_in_index_entry(entry):
+            self.step.dependencies.holders[entry] = min(holders)
+
+    def depend_on_rows(self, entry: str) -> None:
+        """Has the statement wait for a deletion of a loaded entry's rows, and keep later ones away."""
+        for key in self.row_keys_in_index_entry(entry):
+            self.step.dependencies.add_row(key, Strength.KEY_SHARE)
 
     def lock(self, key: str) -> None:
         """Has the commit fail if the key changes. A row that an earlier step wrote is checked anyway."""

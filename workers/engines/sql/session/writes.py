@@ -52,8 +52,9 @@ class Writes:
             step = StatementStep(table, locks)
             if isinstance(writer, OwnedTableWriter) and self._state.dialect.postgres:
                 writer.warn = step.warn
-            await (
-                writer.update(statement, step) if isinstance(statement, dml.Update) else writer.insert(statement, step)
+            await self._state.transaction.compute_step(
+                step,
+                writer.update(statement, step) if isinstance(statement, dml.Update) else writer.insert(statement, step),
             )
             if self._state.check_result is not None and step.result is not None:
                 self._state.check_result(step.result)
@@ -65,7 +66,8 @@ class Writes:
         async def compute_write_steps() -> list[StatementStep]:
             table, bound = await self._writable_table(name, ["INSERT"]), self._state.bind_plan(NO_STATEMENT, ())
             step = StatementStep(table)
-            await self._writer_for_table(table, bound).insert_values(columns, values, None, step)
+            writer = self._writer_for_table(table, bound)
+            await self._state.transaction.compute_step(step, writer.insert_values(columns, values, None, step))
             return [step]
 
         await self.apply_write_steps(compute_write_steps)

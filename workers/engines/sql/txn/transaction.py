@@ -24,7 +24,13 @@ import pyarrow as pa
 from nodedb_node.membership import levels
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.locks.session_locks import SessionLocks, key_lock_name, table_lock_name
+from workers.engines.sql.locks.session_locks import (
+    SessionLocks,
+    Wanted,
+    change_lock_name,
+    key_lock_name,
+    table_lock_name,
+)
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.locking import LockMode
 from workers.engines.sql.run.execute import TableRead, UncommittedRows
@@ -32,6 +38,7 @@ from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.schema.owned_keys import fences_prefix, index_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import Command, ForeignKey, Table
+from workers.engines.sql.txn.dependencies import Dependencies
 from workers.engines.sql.txn.fences import Newest
 from workers.engines.sql.txn.lock_loss import commit_while_locked
 from workers.engines.sql.txn.marks import (
@@ -40,6 +47,7 @@ from workers.engines.sql.txn.marks import (
     ConnectionPool,
     KeyClient,
     Marks,
+    key_exists,
     watch_names_for_prefix,
 )
 from workers.engines.sql.txn.ranges import PendingMembers, SeenRange, compare_command
@@ -53,6 +61,7 @@ FRAME_BYTES = 16  # the overhead for each argument of a command
 COMMITS_MAX = 500  # attempts while other columns of parent rows keep changing
 GUARDED_COMMANDS = 200  # a commit with more commands is large
 RENEWALS_MAX = 10  # attempts while marks keep ending
+DATA_ERRORS = "21", "22", "23"  # the classes of SQLSTATEs that the values of rows can cause
 REFUSED_S = 0.05  # the pause after the cluster has refused a commit for the moment
 TOO_LARGE = (
     "54000",
@@ -116,8 +125,9 @@ class StatementStep:
     maybe_unchanged: set[str] = field(default_factory=set)  # locked or updated rows that may keep their marks
     columns: set[int] = field(default_factory=set)  # the positions of the assigned columns
     commands: list[Command] = field(default_factory=list)
+    dependencies: Dependencies = field(default_factory=Dependencies)
+    parents: Marks = field(default_factory=dict)  # keys locked FOR KEY SHARE, which must still exist at the commit
     # For an owned table:
-    parents: Marks = field(default_factory=dict)  # referenced rows and entries, which must still exist at the commit
     entries: Entries = field(default_factory=dict)
     references: list[ForeignKeyChange] = field(default_factory=list)  # references that are checked at the commit
     sequences: dict[str, int] = field(default_factory=dict)  # the counters of restarted sequences, by key
@@ -131,6 +141,12 @@ class StatementStep:
 
     def warn(self, message: str) -> None:
         self.warning = message
+
+    def lock_conflicting_row(self, key: str) -> None:
+        """ON CONFLICT DO UPDATE locks a row even if its WHERE then leaves it alone."""
+        self.dependencies.add_row(key, Strength.NO_KEY_UPDATE)
+        if (name := key.encode()) in self.taken:
+            self.locked[name] = self.taken[name]
 
     @property
     def size(self) -> int:
@@ -322,15 +338,27 @@ class Transaction:
         names, so two statements on the same rows cannot deadlock."""
         if (locks := self._locks) is None:
             return False
-        tables, keys = set[str](), dict[str, Strength]()
-        for step in steps:
-            own = {name.decode(): Strength.KEY_SHARE for name in step.parents}
-            if step.table is not None and locks.not_yet_held({table_lock_name(step.table.name): Strength.UPDATE}):
-                tables.add(table_lock_name(step.table.name))
-                own |= _written_keys(step, step.table)
-            keys |= {key: max(strength, keys.get(key, strength)) for key, strength in own.items()}
-        wanted = dict.fromkeys(sorted(tables), Strength.SHARE) | {key_lock_name(key): keys[key] for key in sorted(keys)}
+        wanted = _locks_for_steps(steps, locks)
         return bool(locks.not_yet_held(wanted)) and await locks.acquire(wanted, len(self._steps))
+
+    async def compute_step(self, step: StatementStep, computation: Awaitable[None]) -> None:
+        """Awaits the computation that fills the step. Raises StaleRead if it has skipped a row or failed because of
+        something that another transaction has then changed."""
+        dependencies = step.dependencies
+        try:
+            await computation
+        except SqlError as error:
+            if error.code.startswith(DATA_ERRORS) and (dependencies.rows or dependencies.holders):
+                await self._confirm_dependencies(step)
+            raise
+        if dependencies.has_skipped_row:
+            await self._confirm_dependencies(step)
+
+    async def _confirm_dependencies(self, step: StatementStep) -> None:
+        if await self.lock([StatementStep(step.table, dependencies=step.dependencies)]):
+            await self.check_stale_reads(step)
+        if self._locks and not await step.dependencies.confirm_holders(self._locks, self.keys):
+            raise StaleRead
 
     async def verify_steps(self, steps: Sequence[StatementStep]) -> None:
         """Raises StaleRead if what the steps depend on has changed before they had their locks."""
@@ -468,22 +496,23 @@ class Transaction:
     async def set_constraint_timing(self, names: list[str], defers: bool) -> None:
         """SET CONSTRAINTS; no names stand for all. What is no longer deferred is checked now, and at the commit."""
         self.add_step(StatementStep(timing=(self._timing if names else {}) | dict.fromkeys(names or [""], defers)))
-        await self.check_references(
-            StatementStep(), [one for one in self._foreign_key_changes if not self.is_check_deferred(one)]
-        )
+        if references := [one for one in self._foreign_key_changes if not self.is_check_deferred(one)]:
+            await self._check_deferred_constraints(references)
+            self.add_step(StatementStep())  # for the locks of the parent rows
 
     @property
     def _foreign_key_changes(self) -> list[ForeignKeyChange]:
         return [reference for step in self._steps for reference in step.references]
 
-    async def _check_deferred_constraints(self) -> None:
-        while references := self._foreign_key_changes:
+    async def _check_deferred_constraints(self, references: list[ForeignKeyChange]) -> StatementStep:
+        """Returns a step with the marks on which the outcome depends."""
+        while True:
             with suppress(StaleRead):
-                await self.check_references(last := StatementStep(), references)
+                last = StatementStep()
+                await self.compute_step(last, self.check_references(last, references))
                 await self.lock([last])
                 await self.verify_steps([last])
-                self.add_step(last)
-                return
+                return last
 
     # ---- tables that a block has claimed (ddl/block.py) ----
 
@@ -598,7 +627,8 @@ class Transaction:
         try:
             if self._is_doomed:
                 raise SqlError(*CONFLICT)
-            await self._check_deferred_constraints()
+            if references := self._foreign_key_changes:
+                self.add_step(await self._check_deferred_constraints(references))
             marked, commands = [*self._checked.items(), *self._checked_again], self._build_commit_commands(self._steps)
             commands += log.build_commit_commands if log else []
             checks_reads = self.isolation is Isolation.SERIALIZABLE and commands
@@ -667,6 +697,30 @@ def _prefix_filter(prefixes: list[str]) -> Callable[[bytes], bool]:
     starts = tuple(prefix.encode() for prefix in prefixes)
     scans = {name for prefix in prefixes for name in watch_names_for_prefix(prefix)}
     return lambda name: name.startswith(starts) or name in scans
+
+
+def _locks_for_steps(steps: Sequence[StatementStep], locks: SessionLocks) -> Wanted:
+    """The rows of a table that the session holds exclusively need no locks."""
+    tables = set[str]()
+    keys = list[tuple[str, Strength]]()
+    changed_rows = set[str]()
+    exclusive_prefixes = set[str]()
+    for step in steps:
+        keys += [(name.decode(), Strength.KEY_SHARE) for name in step.parents]
+        if step.table is None:
+            continue
+        if locks.not_yet_held({table_lock_name(step.table.name): Strength.UPDATE}):
+            tables.add(step.table.name)
+            keys += _written_keys(step, step.table).items()
+            changed_rows.update(key for key in step.rows if key_exists(step.taken.get(key.encode(), NEVER_HOLDS)))
+        else:
+            exclusive_prefixes.add(step.table.prefix)
+    for dependencies in {step.dependencies for step in steps}:
+        tables |= dependencies.tables
+        keys += [one for one in dependencies.rows.items() if not one[0].startswith(tuple(exclusive_prefixes))]
+    wanted = dict.fromkeys(sorted(map(table_lock_name, tables)), Strength.SHARE)
+    wanted |= {key_lock_name(key): strength for key, strength in sorted(keys)}  # a key's strongest mode comes last
+    return wanted | dict.fromkeys(map(change_lock_name, sorted(changed_rows)), Strength.UPDATE)
 
 
 def _written_keys(step: StatementStep, table: Table) -> dict[str, Strength]:

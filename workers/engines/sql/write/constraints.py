@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
@@ -65,6 +66,7 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
     table, step = table_being_written(reader), reader.step
     if not changes:
         return []
+    _depend_on_old_rows(step, table, changes)
     primary, of_primary = _primary_key(table)
     keys = [
         "" if new is None else (of_primary and of_primary.key(new)) or key or table.prefix + secrets.token_hex(16)
@@ -86,6 +88,7 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
     await reader.watch_table_definition(keys[0] or changes[0].key)
     step.rows.update(dict.fromkeys(gone))
     for key, row in moved:
+        reader.depend_on_unique_value(key)
         if primary and reader.row_keys_in_index_entry(key):
             await reader.check_stale_reads()
             raise duplicate_key_error(table, primary, row)
@@ -93,6 +96,7 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
         step.inserted.add(key)
     for entry, index, row in claimed:
         reader.lock(entry)
+        reader.depend_on_unique_value(entry)
         if len(reader.row_keys_in_index_entry(entry)) > 1:
             await reader.check_stale_reads()
             raise duplicate_key_error(table, index, row)
@@ -105,6 +109,21 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
             step.commands += row_write_commands(table, key, old if key == old_key else None, new)
     step.commands += index_entry_commands(step) + ordered_entry_commands(table, changes, keys)
     return references
+
+
+@cached_on_argument
+def _referable_columns(table: Table) -> set[int]:
+    """The positions of the columns to which a foreign key could refer."""
+    indexes = (one for one in table.indexes if one.is_unique and not one.is_computed)
+    return {place for index in indexes for place in table.column_positions(index.columns)}
+
+
+def _depend_on_old_rows(step: StatementStep, table: Table, changes: Sequence[RowChange]) -> None:
+    places = _referable_columns(table)
+    for key, old, new in changes:
+        if old is not None:
+            keeps_keys = new is not None and all(old[place] == new[place] for place in places)
+            step.dependencies.add_row(key, Strength.NO_KEY_UPDATE if keeps_keys else Strength.UPDATE)
 
 
 def ordered_entry_commands(table: Table, changes: Sequence[RowChange], keys: list[str]) -> list[Command]:
@@ -212,6 +231,7 @@ async def check_foreign_keys(reader: CachingRowReader, references: Sequence[Fore
     for one in references:
         if not one.restricts and reader.row_keys_in_index_entry(one.parent_entry):
             reader.require_parent_at_commit(one.parent_entry)
+            reader.depend_on_rows(one.parent_entry)
         else:
             orphaned.append(one)
     await reader.load_rows_and_entries(entries=[one.child_entry for one in orphaned])
@@ -219,6 +239,9 @@ async def check_foreign_keys(reader: CachingRowReader, references: Sequence[Fore
         reader.lock(one.child_entry)
         if reader.row_keys_in_index_entry(one.child_entry):
             await reader.check_stale_reads()
+            if not one.is_new:
+                reader.step.dependencies.tables.add(one.key.child)
+                reader.depend_on_rows(one.child_entry)
             raise _foreign_key_error(one)
 
 

@@ -343,7 +343,7 @@ class OwnedTableWriter:
         await reader.load_rows_and_entries(entries=[entry for some in entries for entry in some])
         changes, claimed, met = dict[int, RowChange](), set[str](), dict[str, int]()
         for number, (row, own) in enumerate(zip(rows, entries, strict=True)):
-            holder = next((key for entry in own for key in reader.row_keys_in_index_entry(entry)), None)
+            holder = _conflicting_row(reader, own)
             if holder is None and claimed.isdisjoint(own):
                 claimed.update(own)
                 changes[number] = RowChange("", None, row)
@@ -351,17 +351,22 @@ class OwnedTableWriter:
                 raise SqlError("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
             elif update.assignments and holder is not None:
                 met[holder] = number
+            else:
+                reader.step.dependencies.has_skipped_row = True
         if met:
             updates = await self._update_conflicting_rows(
                 reader, update, arbiters, {key: rows[at] for key, at in met.items()}
             )
             changes |= {met[change.key]: change for change in updates}
+            reader.step.maybe_unchanged.update(key for key, number in met.items() if number not in changes)
         return [changes[number] for number in sorted(changes)]
 
     async def _update_conflicting_rows(
         self, reader: CachingRowReader, update: Update, arbiters: list[Index], proposed: dict[str, Texts]
     ) -> list[RowChange]:
         await reader.load_rows_and_entries(rows=proposed)
+        for row_key in proposed:
+            reader.step.lock_conflicting_row(row_key)
         builders = [key_builder(self.table, index) for index in arbiters]
         old = {
             key: row
@@ -531,6 +536,15 @@ class OwnedTableWriter:
         await self._compute_generated_columns(new)
         await self._check_row_constraints(new)
         return [RowChange(key, before, row) for (key, before), row in zip(old.items(), new, strict=True)]
+
+
+def _conflicting_row(reader: CachingRowReader, entries: list[str]) -> str | None:
+    """The key of the row that has the first taken one of these unique values."""
+    for entry in entries:
+        reader.depend_on_unique_value(entry)
+        if holders := reader.row_keys_in_index_entry(entry):
+            return min(holders)
+    return None
 
 
 def _has_bare_star(returning: Expression) -> bool:

@@ -150,7 +150,10 @@ class PrefixTableWriter:
         keys, excluded = [*dict.fromkeys(key for key, _ in rows)], dict[str, Texts]()
         taken, read = await self._existing_keys(keys, step, bool(on_conflict and on_conflict.assignments))
         step.columns.update(places)
+        pending = self._transaction.uncommitted_rows(table)
         for key, row in rows:
+            if key not in pending:
+                step.dependencies.holders[key] = key if key in taken else None
             repeated = key in step.rows or key in excluded
             if not repeated and key not in taken:
                 step.rows[key] = row
@@ -162,10 +165,14 @@ class PrefixTableWriter:
                 raise violation_error("23505", message, table.name)
             elif on_conflict.assignments and repeated:
                 raise SqlError("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
-            else:
+            elif on_conflict.assignments:
                 excluded[key] = row
-        if on_conflict is not None and on_conflict.assignments and excluded:
+                step.lock_conflicting_row(key)
+            else:
+                step.dependencies.has_skipped_row = True
+        if on_conflict is not None and excluded:
             await self._upsert(step, on_conflict, excluded, read)
+            step.maybe_unchanged |= excluded.keys() - step.rows.keys()
 
     async def _existing_keys(self, keys: list[str], step: StatementStep, updates: bool) -> tuple[set[str], Rows]:
         """Returns the keys that exist, which counts as a read. A small upsert gets their rows in the same round
