@@ -199,6 +199,23 @@ def test_a_reader_cannot_hold_up_writers(node, client, keys):
             assert state(reader, text) == "42501", text
 
 
+def test_explain_has_effects_only_with_analyze(client, other):
+    client.execute("CREATE TABLE t (id serial PRIMARY KEY, n int); INSERT INTO t (n) VALUES (0)")
+    claim = "SELECT nextval('t_id_seq') FROM t WHERE id = 1 FOR UPDATE"
+    for verb in "EXPLAIN", "EXPLAIN (ANALYZE false)", "EXPLAIN (ANALYZE 0, FORMAT json)", "DESCRIBE":
+        client.execute(f"BEGIN ISOLATION LEVEL SERIALIZABLE; {verb} {claim}; {verb} SELECT sum(n) FROM t")
+        other.execute("SELECT * FROM t WHERE id = 1 FOR UPDATE NOWAIT; UPDATE t SET n = n + 1 WHERE id = 1")
+        client.execute("UPDATE t SET n = n + 1 WHERE id = 1; COMMIT")
+    client.execute(f"BEGIN READ ONLY; EXPLAIN {claim}; COMMIT")
+    client.execute("EXPLAIN SELECT * FROM generate_series(1, nextval('t_id_seq'))")
+    client.pgconn.prepare(b"", b"EXPLAIN ANALYZE SELECT nextval('t_id_seq')")
+    assert client.pgconn.describe_prepared(b"").nfields == 2
+    assert rows(client, "SELECT last_value FROM t_id_seq") == [(1,)]
+    client.execute(f"BEGIN; EXPLAIN (ANALYZE on) {claim}")
+    assert_waits(other, "DELETE FROM t")
+    assert rows(client, "SELECT last_value > 1 FROM t_id_seq") == [(True,)]
+
+
 def test_advisory_locks(node, client, other):
     tried = "SELECT pg_try_advisory_xact_lock(7), pg_try_advisory_xact_lock_shared(0, 7)::int"
     assert rows(client, "SELECT pg_advisory_lock(%s), pg_catalog.pg_advisory_lock(3 + 4)", 7) == [("", "")]

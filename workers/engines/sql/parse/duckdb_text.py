@@ -6,6 +6,7 @@ carries syntax through the parser. It gets its meaning later, on the bound tree 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from workers.engines.sql.parse.locking import split_locking_clauses
@@ -23,6 +24,8 @@ from workers.engines.sql.parse.scanner import QUERY_STARTS, Edit, Token, apply_e
 
 PUBLIC = "public"
 # duckdb's parser lacks these operators, or binds them too loosely. It gives their stand-ins PostgreSQL's precedence.
+ANALYZE = re.compile("analy[sz]e", re.IGNORECASE)
+DISABLED_ANALYZE = re.compile(r""""?analy[sz]e"? ['"]?(false|off|0)['"]?""", re.IGNORECASE)
 SPELLINGS = {"->": "<->", "#>": "@@>", "#>>": "@@>>", "#-": "@@<", "?": "@@=", "?|": "@@|", "?&": "@@&", "#": "@@^"}
 SYMMETRIC = "symmetric bound"  # a call of this name marks the first bound of BETWEEN SYMMETRIC
 QUANTIFIED = "quantified "  # a call of this name, and of an operator, marks the patterns of LIKE ANY and LIKE ALL
@@ -163,4 +166,18 @@ def split_explain(text: str) -> tuple[str, str]:
         options = [one.text for one in tokens[first + 1 : last]]
         if options and all(one == "," or strip_quotes(one).replace("_", "").isalnum() for one in options):
             words += ["(", *options, ")"]
-    return " ".join(words), statement.text.encode()[tokens[len(words) - 1].end :].decode()
+    return _without_disabled_analyze(words), statement.text.encode()[tokens[len(words) - 1].end :].decode()
+
+
+def _without_disabled_analyze(words: list[str]) -> str:
+    """duckdb runs the query whatever value the option ANALYZE has."""
+    command, _, listed = " ".join(words).removesuffix(" )").partition(" ( ")
+    options = [one for one in listed.split(" , ") if one and not DISABLED_ANALYZE.fullmatch(one)]
+    return f"{command} ( {' , '.join(options)} )" if options else command
+
+
+def is_only_planned(statement: Statement) -> bool:
+    """Whether the statement describes a query without running it."""
+    if statement.verb == "EXPLAIN":
+        return not ANALYZE.search(split_explain(statement.text)[0])
+    return statement.verb == "DESCRIBE"

@@ -41,7 +41,7 @@ from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.session.time_limit import TimeLimit
 from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.marks import KeyClient
-from workers.engines.sql.txn.transaction import ROWS_MAX, ReadsInvalidated, StatementStep
+from workers.engines.sql.txn.transaction import ROWS_MAX, Isolation, ReadsInvalidated, StatementStep
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.wire import Dialect, Visible
 from workers.engines.sql.write.writes import QueryScope, Select
@@ -92,7 +92,7 @@ class Queries:
         query = Query(self._state.node.home, visible, text, 0, parameters, self._state.dialect)
         try:
             async with asyncio.timeout(self._state.timeout_s):
-                return await self._run_query(query, query.describe)
+                return await self._describe(query)
         except TimeoutError:
             raise SqlError(*TIMED_OUT) from None
         except SqlError as error:
@@ -101,6 +101,10 @@ class Queries:
             ):
                 raise
             query.local = local
+            return await self._describe(query)
+
+    async def _describe(self, query: Query) -> pa.Schema:
+        with self._state.sequences.dry_run():
             return await self._run_query(query, query.describe)
 
     async def select_by_plan(
@@ -195,6 +199,17 @@ class Queries:
         if self._state.mode is CommitMode.DEFERRED:
             self._state.transaction.add_step(step)
         return found
+
+    async def plan_without_running(self, text: str, parameters: Sequence[str | None], begun: float) -> pa.Table:
+        """EXPLAIN or DESCRIBE. It locks no rows, draws from no sequence, and is no read of an isolated transaction."""
+        transaction = self._state.transaction
+        isolation = transaction.isolation
+        transaction.isolation = Isolation.READ_COMMITTED
+        try:
+            with self._state.sequences.dry_run():
+                return await self.query_rows(split_locking_clauses(text)[0], parameters, QueryScope(), begun)
+        finally:
+            transaction.isolation = isolation
 
     def select_with_timeout(self, parameters: Sequence[str | None]) -> Select:
         def working_time() -> float:

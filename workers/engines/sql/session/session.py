@@ -19,6 +19,7 @@ from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, owned_ddl, postgres
+from workers.engines.sql.parse.duckdb_text import is_only_planned
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
 from workers.engines.sql.parse.with_writes import write_verb
@@ -151,6 +152,9 @@ class Session(SessionState):
                 lambda part: self._dispatch_statement(part, parameters, not has_locking_clause(part)),
             )
             return await runner.run(statement, self._writes)
+        if is_only_planned(statement):
+            found = await self._queries.plan_without_running(text, parameters, begun)
+            return StatementResult(f"SELECT {found.num_rows}", found)
         if word in (*WRITES, *READS) and not is_locked and has_locking_clause(statement):
             return await self._with_row_locks(statement, parameters)
         if word in WRITES:

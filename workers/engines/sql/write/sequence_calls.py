@@ -5,14 +5,15 @@ Invariant: as in PostgreSQL, no rollback undoes a call.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.scanner import quote_identifier
-from workers.engines.sql.parse.stored_expressions import relation_name
+from workers.engines.sql.parse.stored_expressions import STATEFUL, relation_name
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
@@ -20,7 +21,7 @@ from workers.engines.sql.txn.transaction import Transaction
 from workers.engines.sql.wire import Visible
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SequenceFunctions:
     """Runs the sequence functions of one session. Methods raise SqlError."""
 
@@ -28,11 +29,23 @@ class SequenceFunctions:
     fences: SchemaFenceCache
     visible: Callable[[frozenset[str] | None], Awaitable[Visible]]
     writable: Callable[[str], Awaitable[Table]]  # raises unless the session may insert into the table
+    _is_dry_run: bool = False
+
+    @contextmanager
+    def dry_run(self) -> Iterator[None]:
+        """Answers calls with a stand-in. duckdb makes some while it only plans, as for a table function's arguments."""
+        self._is_dry_run = True
+        try:
+            yield
+        finally:
+            self._is_dry_run = False
 
     async def call(self, words: list[str], count: int) -> list[str | None]:
         """Calls a sequence function `count` times. `words` has its name and its arguments."""
         last_values = self.transaction.last_values
         match words:
+            case [function, *_] if self._is_dry_run and function in STATEFUL:
+                return ["1"] * count
             case ["nextval", name]:
                 values = await self.transaction.next_sequence_values(
                     sequence := await self._find_writable_sequence(name), count
