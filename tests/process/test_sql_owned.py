@@ -665,3 +665,24 @@ def test_a_write_in_with_is_described_without_running(node, client):
     assert asyncio.run(run()) == 3
     states(client, {"WITH a AS (DELETE FROM t RETURNING id) INSERT INTO t SELECT * FROM a": "0A000"})
     assert rows(client, "SELECT * FROM t") == [(3,)]
+
+
+def test_the_replica_role_switches_foreign_keys_off(node, client, keys):
+    client.execute(f"{PARENT}; CREATE TABLE c (p int REFERENCES p ON DELETE CASCADE ON UPDATE SET NULL DEFERRABLE)")
+    client.execute("INSERT INTO p VALUES (1), (2); INSERT INTO c VALUES (1), (2)")
+    client.execute("BEGIN; SET LOCAL session_replication_role = 'REPLICA'; SET CONSTRAINTS ALL DEFERRED")
+    client.execute("DELETE FROM p WHERE id = 1; UPDATE p SET id = 9; INSERT INTO c VALUES (3); COMMIT")
+    states(client, {"INSERT INTO c VALUES (3)": "23503", "SET session_replication_role = other": "22023"})
+    with connected(node, options="-c session_replication_role=replica") as loader:
+        with loader.cursor().copy("COPY c FROM STDIN") as copy:
+            copy.write("4\n")
+        assert rows(client, "SELECT p FROM c ORDER BY p") == [(1,), (2,), (3,), (4,)]
+        states(loader, {"INSERT INTO p VALUES (9)": "23505", "ALTER TABLE c ADD FOREIGN KEY (p) REFERENCES p": "23503"})
+        loader.execute("TRUNCATE p, c; INSERT INTO c VALUES (9)")
+    keys.execute_command("ACL SETUSER child on >secret ~sql:table:c:* %R~sql:table:p:* +@all")
+    with connected(node, user="child", password="secret") as limited:
+        assert state(limited, "ALTER TABLE c DROP CONSTRAINT c_p_fkey") == "42501"
+        assert state(limited, "SET session_replication_role = replica; INSERT INTO c VALUES (5)") == "42501"
+    keys.execute_command("SQL", "SET session_replication_role = origin")
+    with pytest.raises(redis.ResponseError, match="no effect"):
+        keys.execute_command("SQL", "SET session_replication_role = replica")

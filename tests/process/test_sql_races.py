@@ -105,6 +105,13 @@ def test_the_holder_of_an_advisory_lock_builds_an_index_and_undoes_a_failed_one(
         holder.execute("DROP TABLE twice")
 
 
+def test_a_large_write_has_the_replica_role_too(node):
+    with connected(node, options="-c session_replication_role=replica") as loader:
+        loader.execute("CREATE TABLE tree (id int PRIMARY KEY, up int REFERENCES tree, s text)")
+        orphans = f"SELECT i, 9, repeat('x', {TRANSACTION_BYTES // 3}) FROM range(3) r(i)"
+        assert outcome(loader, f"INSERT INTO tree {orphans}") == 3
+
+
 # ---- interleavings, compared with PostgreSQL ----
 
 

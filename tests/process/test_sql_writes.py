@@ -3,6 +3,8 @@
 import asyncio
 import datetime
 import json
+import os
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -242,6 +244,26 @@ def test_a_format_that_the_node_lacks_refuses_only_the_results_that_need_it(node
     with connected(node) as client:
         client.execute("SET datestyle = 'ISO, European'; SET idle_session_timeout = '10min'; SET temp_file_limit = -1")
         client.execute("SET intervalstyle = iso_8601; RESET intervalstyle; SELECT INTERVAL '1 day', 0.1::float8")
+
+
+def test_settings_refuse_the_constants_whose_meaning_they_change(node):
+    with connected(node) as client:
+        for setting, query, code in (
+            ("lc_time = 'de_DE.UTF-8'", "SELECT to_char(date '2026-01-01', 'TMMonth')", "0A000"),
+            ("lc_numeric = 'de_DE.UTF-8'", "SELECT to_number('1,234', '9G999')", "0A000"),
+            ("backslash_quote = off", r"SELECT E'a\'b'", "22P06"),
+        ):
+            client.execute(f"SET lc_time = 'en_US.UTF-8'; {query}; SET {setting}")
+            assert state(client, query) == code
+            client.execute(r"SELECT to_char(now(), 'DD Month'), to_number('1,234', '9,999'), E'a\\''b', 'c\'")
+
+
+def test_an_idle_session_ends_at_its_timeout(node):
+    with connected(node) as client:
+        client.pgconn.send_query(b"SET idle_session_timeout = '0.05s'")
+        with socket.socket(fileno=os.dup(client.fileno())) as link, link.makefile("rb") as replies:
+            link.settimeout(30)
+            assert b"57P05" in replies.read()
 
 
 def test_a_serializable_insert_has_read_its_key_even_if_it_is_rolled_back(declare, keys):

@@ -67,7 +67,8 @@ class LargeWrite:
             changes, step = await pending.changes(reader, part), reader.step
             if not upserted.isdisjoint(change.key for change in changes):
                 raise SqlError("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
-            step.count, references = len(changes), await constraints.stage_row_changes(reader, changes)
+            step.count = len(changes)
+            references = await self._writer.stage_changes(reader, changes)
             if statement and statement.returning:
                 step.result = await self._writer.compute_returning(changes, statement.alias, statement.returning, step)
             return step, references

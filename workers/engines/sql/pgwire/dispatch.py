@@ -51,6 +51,7 @@ class Dispatcher:
         """Sets the settings of the next statements."""
         self._settings, self.session.dialect = settings, settings.dialect
         self.session.locks.timeout_ms = settings.lock_timeout_ms
+        self.session.skips_foreign_keys = settings.skips_foreign_keys
 
     def prepare(self, timeout_ms: int, mode: CommitMode, isolation: Isolation) -> None:
         """Sets how the next statement runs. A timeout of 0 selects the node's limit."""

@@ -27,6 +27,7 @@ from workers.engines.sql.parse.scanner import (
     quote_identifier,
 )
 from workers.engines.sql.pgwire import wire
+from workers.engines.sql.pgwire.constants import check_constants
 from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer
 from workers.engines.sql.pgwire.cursors import ClientCursors, Portal
 from workers.engines.sql.pgwire.requests import (
@@ -67,6 +68,8 @@ T = TypeVar("T")
 Talk = Generator[Request, Any, T]
 STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
 DESCRIPTIONS_MAX = 64
+IDLE_IN_TRANSACTION = SqlError("25P03", "terminating connection due to idle-in-transaction timeout")
+IDLE_SESSION = SqlError("57P05", "terminating connection due to idle-session timeout")
 AWAIT_INPUT = AwaitInput()
 UNSENT_BYTES = 1 << 16  # rows are buffered up to this size before a flush
 ANSWERS = {"show", "fetch", "check", *map(str.lower, READS)}  # statements that give rows
@@ -133,6 +136,7 @@ class Protocol:
         self._writes = 0  # statements and batches of COPY that wait for a commit
         self._deferring = False  # the session has a transaction to end
         self._alone = False  # the running statement is all that the client sends before it waits
+        self._is_ready = True  # no message has followed the last ReadyForQuery
         self.settings = SessionSettings("", {})
         self._reported = dict[str, str]()  # the settings as the client knows them
 
@@ -143,9 +147,11 @@ class Protocol:
         return self._writes > 0 or self._cursors.has_rows or any(portal and portal.rows_left for portal in portals)
 
     @property
-    def idle_limit_ms(self) -> int:
-        """How long the client may now be silent; 0: for ever."""
-        return 0 if self._state == "I" else self.settings.duration_ms("idle_in_transaction_session_timeout")
+    def idle_limit(self) -> tuple[int, SqlError]:
+        """For how many milliseconds the client may now be silent, or 0 for ever, and the error after that."""
+        if self._state != "I":
+            return self.settings.duration_ms("idle_in_transaction_session_timeout"), IDLE_IN_TRANSACTION
+        return self.settings.duration_ms("idle_session_timeout") if self._is_ready else 0, IDLE_SESSION
 
     # ---- bytes ----
 
@@ -255,6 +261,7 @@ class Protocol:
                 yield AWAIT_INPUT
                 continue
             kind, body = message
+            self._is_ready = False
             if kind == b"X":
                 return
             if kind == b"S":
@@ -278,6 +285,7 @@ class Protocol:
             except SqlError as fault:
                 self.written.append(wire.error(fault))
         self.written.append(wire.ready_for_query(self._state))
+        self._is_ready = True
 
     def _end_transaction(self, commit: bool) -> Talk[None]:
         """Ends the transaction."""
@@ -507,6 +515,8 @@ class Protocol:
         self, text: str, values: list[str | None] | tuple[()], bound: BoundStatement | None = None
     ) -> Talk[Portal]:
         """Runs one statement, and tells the client which settings it has changed."""
+        for setting in self.settings.constant_settings:
+            check_constants(setting, text, values)
         if self._state != "E" and _is_query_or_write(text):
             return (yield from self._run_in_session(text, values, bound))
         portal = yield from self._dispatch_statement(text, values)

@@ -55,7 +55,6 @@ ENDING = SqlError("57P01", "the node is shutting down: reconnect in a moment")
 KILLED = SqlError("57P01", "terminating connection due to administrator command")
 REVOKED = SqlError("28000", "terminating connection because its certificate was revoked")
 LOCK_LOST = SqlError(*ADVISORY_LOST)
-IDLE = SqlError("25P03", "terminating connection due to idle-in-transaction timeout")
 REVOCATIONS_S = 0.5  # the interval between checks for revoked certificates
 
 Enter = Callable[[str, str, "str | None", str, bool], Awaitable["Dispatcher | None"]]
@@ -330,8 +329,8 @@ class Client(asyncio.Protocol):
         if self._paused:
             self._paused = False
             self._transport.resume_reading()
-        limit_ms = self._protocol.idle_limit_ms
-        timer = self._loop.call_later(limit_ms / 1000, self.terminate, IDLE) if limit_ms else None
+        limit_ms, fault = self._protocol.idle_limit
+        timer = self._loop.call_later(limit_ms / 1000, self.terminate, fault) if limit_ms else None
         await self._input
         if timer is not None:
             timer.cancel()

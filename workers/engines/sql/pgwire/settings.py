@@ -15,6 +15,7 @@ import pyarrow as pa
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text
 from workers.engines.sql.parse.scanner import quote_identifier
+from workers.engines.sql.pgwire.constants import CONSTANT_SETTINGS
 from workers.engines.sql.session.known_settings import (
     CHANGEABLE,
     DURATION,
@@ -24,6 +25,7 @@ from workers.engines.sql.session.known_settings import (
     MODES,
     READ_ONLY,
     UNIT_MS,
+    is_neutral,
     validate_setting,
 )
 from workers.engines.sql.txn.transaction import Isolation
@@ -84,6 +86,8 @@ class SessionSettings:
         self.dialect, self.application_name = _dialect_for_zone(now["timezone"]), now["application_name"]
         self.timeout_ms = self.duration_ms("statement_timeout")  # 0 stands for the node's limit
         self.lock_timeout_ms = self.duration_ms("lock_timeout")
+        self.skips_foreign_keys = now["session_replication_role"] == "replica"
+        self.constant_settings = [name for name in CONSTANT_SETTINGS if not is_neutral(name, now[name])]
         self._default_modes = {name: now[f"default_{name}"] for name in MODES}
         self._missing_formats = [name for name, (_, supported, _) in FORMATS.items() if now[name] not in supported]
 
@@ -95,7 +99,7 @@ class SessionSettings:
         if self._now[name] == "0":
             return 0
         found = DURATION.fullmatch(self._now[name])
-        return int(found[1]) * UNIT_MS[found[2]] if found else 0
+        return round(float(found[1]) * UNIT_MS[found[2]]) if found else 0
 
     @property
     def read_only(self) -> bool:

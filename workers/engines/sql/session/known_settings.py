@@ -1,7 +1,7 @@
 """The settings that a client may give, and their valid values. Pure.
 
 Invariant: an accepted value has its effect, or cannot change any result, or the results that it would change are
-refused (FORMATS). All other values are refused.
+refused (FORMATS, pgwire/constants.py). All other values are refused.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ MESSAGE_LEVELS = (
 ON, OFF = ("on", "true", "yes", "1", "t", "y"), ("off", "false", "no", "0", "f", "n")
 CHANGEABLE = {  # changeable settings, with their defaults
     "application_name": "",
+    "backslash_quote": "safe_encoding",
     "bytea_output": "hex",
     "client_min_messages": "notice",
     "datestyle": "ISO, MDY",
@@ -40,10 +41,14 @@ CHANGEABLE = {  # changeable settings, with their defaults
     "default_transaction_read_only": "off",
     "extra_float_digits": "1",
     "idle_in_transaction_session_timeout": "0",
+    "idle_session_timeout": "0",
     "intervalstyle": "postgres",
+    "lc_numeric": "C",
+    "lc_time": "C",
     "lock_timeout": "0",
     "row_security": "on",
     "search_path": '"$user", public',
+    "session_replication_role": "origin",
     "statement_timeout": "0",
     "timezone": "UTC",
 }
@@ -65,20 +70,32 @@ FIXED = {  # fixed settings, with the spellings of their only value
     "standard_conforming_strings": ON,
     "transform_null_equals": OFF,
 }
-# These tune plans, memory, logs or sockets, or concern what the node lacks: triggers, functions, locales, text
+# These tune plans, memory, logs or sockets, or concern what the node lacks: functions, money, translations, text
 # search and XML. A deadlock is found at once, and a commit is always durable.
 WITHOUT_EFFECT = re.compile(
     r"(enable|jit|geqo|log|debug|track|tcp|max_parallel|min_parallel|vacuum)_\w+|\w+_(cost|mem|collapse_limit)|jit|geqo|"
     r"effective_\w+|temp_buffers|plan_cache_mode|constraint_exclusion|cursor_tuple_fraction|default_statistics_target|"
-    r"(deadlock|idle_session)_timeout|synchronous_commit|synchronize_seqscans|"
-    r"lc_(messages|monetary|numeric|time)|check_function_bodies|session_replication_role|xmloption|xmlbinary|"
-    r"escape_string_warning|backslash_quote|(gin|wal|commit|maintenance)_\w+|temp_(file_limit|tablespaces)|"
+    r"deadlock_timeout|synchronous_commit|synchronize_seqscans|"
+    r"lc_(messages|monetary)|check_function_bodies|xmloption|xmlbinary|"
+    r"escape_string_warning|(gin|wal|commit|maintenance)_\w+|temp_(file_limit|tablespaces)|"
     r"hash_mem_multiplier|parallel_leader_participation|force_parallel_mode|max_stack_depth|compute_query_id|"
     r"stats_fetch_consistency|default_(text_search_config|toast_compression)|password_encryption|"
     r"client_connection_check_interval|ssl_renegotiation_limit|restrict_nonsystem_relation_kind"
 )
+CHOICES = {
+    "backslash_quote": ("safe_encoding", *ON, *OFF),
+    "session_replication_role": ("origin", "replica", "local"),
+}
+ENGLISH_LOCALE = r"(c|posix|en[_-](us|gb|au|ca|ie|in|nz)|english_united \w+|)(\..*)?"
+NEUTRAL_VALUES = {  # patterns of the values that mean the same as the default
+    "backslash_quote": "|".join(("safe_encoding", *ON)),
+    "idle_session_timeout": "0",
+    "lc_numeric": ENGLISH_LOCALE,
+    "lc_time": ENGLISH_LOCALE,
+    "session_replication_role": "origin|local",
+}
 DATE_STYLES = {"ISO", "MDY", "DMY", "YMD", "US", "EURO", "EUROPEAN", "NONEURO", "NONEUROPEAN"}
-DURATION = re.compile(r"(\d{1,9})\s*(ms|s|min|h|d|)")
+DURATION = re.compile(r"(\d{1,10}(?:\.\d+)?)\s*(ms|s|min|h|d|)")
 UNIT_MS = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
@@ -101,6 +118,11 @@ FORMATS = {  # Clients set these when they connect, whether or not they will rea
 }
 
 
+def is_neutral(name: str, value: str) -> bool:
+    """For a setting in NEUTRAL_VALUES."""
+    return bool(re.fullmatch(NEUTRAL_VALUES[name], value.lower()))
+
+
 def validate_setting(name: str, value: str, user: str) -> str:
     """Validates a setting, and returns its value as SHOW prints it. Any name with a dot is allowed. Raises SqlError."""
     small, plain = value.lower(), name.removeprefix("default_")
@@ -116,6 +138,8 @@ def validate_setting(name: str, value: str, user: str) -> str:
         return _require_allowed_value(name, small, LEVELS if plain == ISOLATION else MESSAGE_LEVELS)
     if plain in MODES or name == "row_security":
         return "on" if _require_allowed_value(name, small, ON + OFF) in ON else "off"
+    if name in CHOICES:
+        return _require_allowed_value(name, small, CHOICES[name])
     if name in FORMATS:
         return _require_allowed_value(name, small, FORMATS[name].supported + FORMATS[name].others)
     if name in CHANGEABLE:

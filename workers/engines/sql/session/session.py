@@ -27,7 +27,7 @@ from workers.engines.sql.plan.subqueries import locking_subquery
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
 from workers.engines.sql.session.definitions import Definitions
-from workers.engines.sql.session.known_settings import WITHOUT_EFFECT
+from workers.engines.sql.session.known_settings import NEUTRAL_VALUES, WITHOUT_EFFECT, is_neutral
 from workers.engines.sql.session.large_writes import LargeWrites
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import CommitMode, SessionBackend, SessionState, StatementResult
@@ -361,6 +361,11 @@ def _refuse_missing_features(statement: postgres.Statement) -> None:
 def _set(statement: postgres.Statement) -> StatementResult:
     """SET and RESET of the SQL command, whose session ends with them."""
     verb, name = statement.verb, statement.fields.get("name", "")
-    if verb == "SET" and name != "application_name" and not WITHOUT_EFFECT.fullmatch(name):
+    if name in NEUTRAL_VALUES:
+        constants = postgres.find_nodes(statement.fields, "A_Const")
+        is_harmless = all(is_neutral(name, postgres.constant_kind_and_text(one)[1] or "") for one in constants)
+    else:
+        is_harmless = name == "application_name" or bool(WITHOUT_EFFECT.fullmatch(name))
+    if verb == "SET" and not is_harmless:
         raise SqlError("0A000", f"SET {name[:64]} would have no effect", OWN_SESSION)
     return StatementResult(verb, None)

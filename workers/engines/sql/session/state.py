@@ -20,6 +20,7 @@ from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.postgres import Statement
+from workers.engines.sql.parse.scanner import WRITES
 from workers.engines.sql.plan.expressions import EvaluationInputs
 from workers.engines.sql.plan.plans import BoundPlan, PlanCache
 from workers.engines.sql.read.owned_reads import CachingRowReader
@@ -93,6 +94,7 @@ class SessionState:
         self.timeout_ms = 0  # the client's statement timeout, or 0 for the node's
         self.mode = CommitMode.AT_ONCE
         self.is_read_write = False  # the transaction may write, even while a query runs in CommitMode.READ_ONLY
+        self.skips_foreign_keys = False  # session_replication_role = replica
         self.now = datetime.now(UTC)  # when the transaction began
         self.take: Take | None = None  # receives a cursor's rows as they are computed
         self.check_result: CheckResult | None = None  # validates the rows of RETURNING before the write is committed
@@ -180,6 +182,19 @@ class SessionState:
         await self.locks.acquire(
             dict.fromkeys(sorted(map(table_lock_name, names)), strength), len(self.transaction.steps)
         )
+
+    async def references_to_enforce(self, references: list[ForeignKeyChange]) -> list[ForeignKeyChange]:
+        """Skipping a foreign key needs the rights to drop it, which are all rights on both its tables."""
+        if not self.skips_foreign_keys:
+            return references
+        for name in sorted({name for one in references for name in (one.key.child, one.key.parent)}):
+            try:
+                await self.require_table_access(name.lower(), [*WRITES])
+            except SqlError as error:
+                if error.code == "42501":
+                    error.hint = "session_replication_role = replica needs all rights on both tables of a foreign key"
+                raise
+        return []
 
     async def _check_foreign_keys(self, step: StatementStep, references: list[ForeignKeyChange]) -> None:
         await check_foreign_keys(CachingRowReader(self.transaction, self.node.fences, step), references)

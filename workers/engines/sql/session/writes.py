@@ -88,7 +88,9 @@ class Writes:
         def scan(prefix: str) -> AsyncIterator[list[bytes]]:
             return self._state.batch_runner().scan_keys(prefix)
 
-        writer = OwnedTableWriter(transaction, self._state.node.fences, table, select, bound, scan)
+        writer = OwnedTableWriter(
+            transaction, self._state.node.fences, table, select, bound, scan, self._state.references_to_enforce
+        )
         writer.children = self._child_table_writer
         return writer
 

@@ -38,7 +38,14 @@ from workers.engines.sql.run.execute import TARGET
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import ALWAYS, NUMERIC_SCALE, PLAIN_NUMERIC, ROW_KEY, Column, Index, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache
-from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
+from workers.engines.sql.txn.transaction import (
+    ROWS_MAX,
+    TOO_LARGE,
+    ForeignKeyChange,
+    StaleRead,
+    StatementStep,
+    Transaction,
+)
 from workers.engines.sql.values import assignment, storing
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
@@ -80,7 +87,9 @@ class OwnedTableWriter:
         select: Select,
         bound: BoundPlan,
         scan: Callable[[str], AsyncIterator[list[bytes]]],
+        references_to_enforce: Callable[[list[ForeignKeyChange]], Awaitable[list[ForeignKeyChange]]],
     ) -> None:
+        self._references_to_enforce = references_to_enforce
         self.table, self._transaction, self._fences, self._select = table, transaction, fences, select
         self.children: Children | None = None  # provides writers for cascades; None makes all foreign keys NO ACTION
         self.warn: Callable[[str], None] | None = None  # None if the client cannot receive a warning
@@ -112,11 +121,15 @@ class OwnedTableWriter:
             return QueryScope(step, local)
         return QueryScope(step, local, without=self.table.name)
 
+    async def stage_changes(self, reader: CachingRowReader, changes: list[RowChange]) -> list[ForeignKeyChange]:
+        """Adds the changes to the reader's step. Returns the references whose actions and checks must follow."""
+        return await self._references_to_enforce(await constraints.stage_row_changes(reader, changes))
+
     async def _finish_statement(
         self, reader: CachingRowReader, changes: list[RowChange], alias: str, returning: Expression
     ) -> None:
         step = reader.step
-        references = await constraints.stage_row_changes(reader, changes)
+        references = await self.stage_changes(reader, changes)
         if self.children and any(one.action for one in references):
             reader, references = await run_actions(reader, references, self.children)
         step.references = [one for one in references if self._transaction.is_check_deferred(one)]
@@ -411,7 +424,7 @@ class OwnedTableWriter:
         too. By then both may have new rows with the old values, which RESTRICT does not forbid."""
         reader, name = self._reader(step), self.table.name.lower()
         old, _ = await self._match_by_query(reader, Update(name, name, {}))
-        references = await constraints.stage_row_changes(reader, deletions(old))
+        references = await self.stage_changes(reader, deletions(old))
         step.references = [one._replace(restricts=False) for one in references]
         step.sequences = dict.fromkeys(sequences, 0)
         for key in sequences:
