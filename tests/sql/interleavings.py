@@ -6,6 +6,7 @@ step. So it shows what the node promises: a statement that has waited sees all r
 
 import random
 import select
+import time
 from collections.abc import Callable, Iterator
 
 import psycopg
@@ -13,6 +14,7 @@ from psycopg import pq
 
 WAITS = "55P03"
 DEADLOCK = "40P01"
+PATIENCE_S = 120
 POLL_S = 0.002
 
 CHILDREN = {
@@ -196,7 +198,9 @@ class Interleaving:
 
     def _settle(self) -> None:
         """Returns when each running statement has its reply, or waits in the lock table."""
+        deadline = time.monotonic() + PATIENCE_S
         while len(busy := [one.node for one in self._sessions if one.is_busy()]) != self._count_waiters():
+            assert time.monotonic() < deadline, "\n".join([*self._history, "a statement neither ends nor waits"])
             select.select(busy, [], [], POLL_S)
 
     def _compare(self, session: SessionPair) -> None:
