@@ -211,7 +211,7 @@ def test_explain_has_effects_only_with_analyze(client, other):
     client.pgconn.prepare(b"", b"EXPLAIN ANALYZE SELECT nextval('t_id_seq')")
     assert client.pgconn.describe_prepared(b"").nfields == 2
     assert rows(client, "SELECT last_value FROM t_id_seq") == [(1,)]
-    client.execute(f"BEGIN; EXPLAIN (ANALYZE on) {claim}")
+    client.execute(f"BEGIN; EXPLAIN (ANALYZE true) {claim}")
     assert_waits(other, "DELETE FROM t")
     assert rows(client, "SELECT last_value > 1 FROM t_id_seq") == [(True,)]
 

@@ -50,6 +50,7 @@ COMMITS = {  # what precedes the commit; the commit; a query that shows it. {0} 
     "declare": (SESSION_LOCK, "CREATE TABLE c{0} (n int) WITH (prefix = 'c:')", "SHOW TABLES"),
     "alter": (SESSION_LOCK, "ALTER TABLE altered ADD n{0} int", "SELECT n{0} FROM altered"),
 }
+SLOW = ("large truncate", "declare", "alter")
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +69,9 @@ def execute_or_copy(session, text):
         session.execute(text)
 
 
-@pytest.mark.parametrize("kind", COMMITS)
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=pytest.mark.slow) if kind in SLOW else kind for kind in COMMITS]
+)
 def test_nothing_is_committed_after_the_next_holder_has_an_advisory_lock(node, probes, successor, kind):
     """The holder loses its lock at each point of its commit in turn, and finally at none."""
     for point in itertools.count():

@@ -7,7 +7,7 @@ import os
 import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from decimal import Decimal
 from functools import partial
 from itertools import chain
@@ -259,7 +259,7 @@ def test_settings_refuse_the_constants_whose_meaning_they_change(node):
 
 
 def test_an_idle_session_ends_at_its_timeout(node):
-    with connected(node) as client:
+    with closing(connected(node)) as client:
         client.pgconn.send_query(b"SET idle_session_timeout = '0.05s'")
         with socket.socket(fileno=os.dup(client.fileno())) as link, link.makefile("rb") as replies:
             link.settimeout(30)
