@@ -68,7 +68,8 @@ conn *conn_new(nd_engine *e, int fd, uint32_t port_kind, bool tls)
     ND_ASSERT(c);
     c->fd = fd;
     c->idx = idx;
-    c->origin.gen = ++e->next_gen;
+    e->next_gen = e->next_gen == UINT32_MAX ? 1 : e->next_gen + 1; /* 0 means "no connection" */
+    c->origin.gen = e->next_gen;
     c->port_kind = (uint8_t)port_kind;
     c->resp = 2;
     c->reply_bytes = ADMISSION_REPLY_BYTES;

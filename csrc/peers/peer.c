@@ -123,9 +123,15 @@ void peers_report_progress(nd_engine *e)
 
 /* ---- clients of a peer ---- */
 
-/* Returns the state of a peer's connection, or NULL for an internal call or a connection that has closed. Call it
- * only for what the peer's present process has sent: the generations of two processes' connections have no order. */
+/* Returns the state of a peer's connection, or NULL for an internal call or a connection that has been replaced. */
 static origin *peer_client_state(nd_engine *e, uint32_t worker, uint32_t conn_idx, uint32_t gen)
+{
+    return find_client_origin(e, &(dest){.conn = conn_idx, .gen = gen, .src = (uint16_t)(worker + 1)});
+}
+
+/* The same for a command that has just left the ring. Commands arrive in order, so its connection is the newest with
+ * this index, and replaces any other. Generations wrap around, and cannot tell that. */
+static origin *find_or_add_peer_client(nd_engine *e, uint32_t worker, uint32_t conn_idx, uint32_t gen)
 {
     backpressure *r = &e->backpressure[worker];
     if (conn_idx & CONN_CALL)
@@ -140,8 +146,6 @@ static origin *peer_client_state(nd_engine *e, uint32_t worker, uint32_t conn_id
         r->origins_cap = cap;
     }
     origin *o = &r->origins[conn_idx];
-    if (o->gen != gen && o->gen != 0 && (int32_t)(gen - o->gen) < 0)
-        return NULL;
     if (o->gen != gen) {
         window_drop_parked(o);
         *o = (origin){.gen = gen};
@@ -444,7 +448,7 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     if (!argc || !row || !(row->fn || row->flags & (ND_CMD_TXN | ND_CMD_PYTHON)) || vshard >= ND_VSHARDS ||
         (!(to.conn & CONN_CALL) && to.conn >= e->cfg.connections_max))
         return false;
-    origin *from = peer_client_state(e, worker, to.conn, to.gen);
+    origin *from = past == NEW ? find_or_add_peer_client(e, worker, to.conn, to.gen) : find_client_origin(e, &to);
     const bool is_step = is_transaction_step(e, row, &to);
     if (past == NEW && !is_step && (row->flags & ND_CMD_WRITE) &&
         !renew_after_ring(e, e->peers[worker].received_ms, vshard, &to)) {

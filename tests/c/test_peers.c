@@ -225,6 +225,38 @@ static void a_late_reply_does_not_disturb_the_order_of_a_new_connection(void)
     end_both(ws);
 }
 
+/* So many connections come and go between two that use the same index. */
+static void a_connection_keeps_its_order_after_any_number_of_others(uint32_t others)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    for (uint32_t round = 1; round <= 2; round++) {
+        client c = connect_to(&ws[0]);
+        say(&c, "set", key_of(1, round), "a", 1);
+        say(&c, "get", key_of(1, round), NULL, 0);
+        serve(ws, &c, 1, 2);
+        ND_ASSERT(c.in_len == 12 && memcmp(c.in, "+OK\r\n$1\r\na\r\n", 12) == 0);
+        client_end(&c);
+        while (ws[0].engine->conns_open)
+            turn_if_called(&ws[0], 5);
+        ws[0].engine->next_gen += others;
+    }
+    end_both(ws);
+}
+
+static void no_connection_gets_generation_zero(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    ws[0].engine->next_gen = UINT32_MAX;
+    client c = connect_to(&ws[0]);
+    say(&c, "get", key_of(1, 1), NULL, 0);
+    serve(ws, &c, 1, 1);
+    ND_ASSERT(ws[0].engine->next_gen == 1);
+    client_end(&c);
+    end_both(ws);
+}
+
 /* The answer to a call of a former life does not answer this life's call of the same number. */
 static void a_former_lifes_call(void)
 {
@@ -265,5 +297,8 @@ int main(void)
     death_answers_what_is_in_flight();
     a_former_lifes_call();
     a_late_reply_does_not_disturb_the_order_of_a_new_connection();
+    a_connection_keeps_its_order_after_any_number_of_others(INT32_MAX + 1000u);
+    a_connection_keeps_its_order_after_any_number_of_others(UINT32_MAX);
+    no_connection_gets_generation_zero();
     return 0;
 }
