@@ -41,10 +41,11 @@ enum reply_room { ROOM_UNCHECKED, ROOM_WANTED, ROOM_GRANTED };
 /* One source of commands whose reads must wait for its writes: a connection here, or one of a peer. */
 typedef struct origin {
     uint32_t gen;
-    uint32_t pending;    /* writes not yet applied */
+    uint32_t pending;    /* commands in batches: writes not yet applied, and the reads that wait for them */
     uint32_t waiting;    /* a peer's commands that wait for room */
-    bool is_overtaken;   /* a later command was queued for another leader while a write was pending */
-    uint64_t vshards;    /* bitmap of the pending writes' vShards, modulo 64; cleared when `pending` reaches 0 */
+    bool is_overtaken;   /* a command was sent to another leader while an earlier one was pending */
+    uint64_t last_batch; /* the highest number of a batch that has taken one of its writes */
+    uint64_t vshards;    /* bitmap of the pending commands' vShards, modulo 64; cleared when `pending` reaches 0 */
     uint64_t promised;   /* upper bound on the pending commands' reply bytes (window.c); cleared with `vshards` */
     uint32_t largest;    /* bytes of the largest pending write; cleared with `vshards` */
     uint64_t planned_ns; /* estimated time of the pending commands (turn_time.h); cleared with `vshards` */
@@ -58,7 +59,7 @@ typedef struct origin {
 } origin;
 
 /* `from` may be NULL. The answer may be a false yes. */
-static inline bool has_pending_write(const origin *from, uint32_t vshard)
+static inline bool has_batched_command(const origin *from, uint32_t vshard)
 {
     return from && from->pending && (from->vshards >> (vshard & 63) & 1);
 }

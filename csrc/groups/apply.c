@@ -136,7 +136,7 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         release_pending_op(e, o);
         e->clients->served = &o->to;
         if (o->read) {
-            run_read(e, b, o, true);
+            run_read(e, b, o);
             continue;
         }
         const vshard_request req = batch_request_of(e, b, o);
@@ -180,11 +180,7 @@ static int apply_replicated(nd_engine *e, group *g, uint32_t number, uint64_t in
         g->stopped_at = index;
         return 0;
     }
-    while (g->flying && (g->flying->term < x->term || g->flying->index < index)) {
-        batch *b = g->flying;
-        g->flying = b->next;
-        retry_overwritten_batch(e, b);
-    }
+    retry_overwritten_batches(e, g, index, x->term);
     uint64_t term = x->term;
     const int64_t before_ms = g->now_ms;
     batch *b = g->flying;

@@ -2,7 +2,6 @@
 #include "groups/refusal.h"
 
 #include "channels/tracking.h"
-#include "clients/progress.h"
 #include "groups/local/txn.h"
 #include "groups/log/log_tail.h"
 #include "groups/queues/forward.h"
@@ -18,18 +17,27 @@ void batches_requeue_for_leader(nd_engine *e, group *g, batch *b)
     }
 }
 
+/* Lets a read of batch `b` wait for the batch `earlier` instead, or runs it if that is NULL. */
+static void move_or_run_read(nd_engine *e, batch *b, const op *o, origin *from, batch *earlier)
+{
+    const vshard_request req = batch_request_of(e, b, o);
+    if (earlier)
+        defer_read(e, earlier, &req, from, b->read_stamp);
+    else
+        run_read(e, b, o);
+}
+
 static void resubmit_command(nd_engine *e, batch *b, const op *o)
 {
     group *g = vshard_group(e, o->vshard);
+    origin *from = find_client_origin(e, &o->to);
     const vshard_request req = batch_request_of(e, b, o);
     if (split_outdates_command(g, o->row, &o->to))
         split_refuse_outdated_command(e, g, &o->to);
     else if (!o->read)
-        submit_write(e, &req, find_client_origin(e, &o->to));
-    else if (g->open || g->sealed)
-        defer_read(e, g, &req);
+        submit_write(e, &req, from);
     else
-        run_read(e, b, o, false);
+        move_or_run_read(e, b, o, from, from ? last_batch_of_client(g, from) : NULL);
     release_pending_op(e, o);
 }
 
@@ -43,37 +51,40 @@ void batches_resubmit(nd_engine *e, batch *b)
     }
 }
 
-/* Fails the batch's writes with the error `text`. The reads that waited for these writes run on the current rows, or
- * fail too if the group is halted. */
 void refuse_batch(nd_engine *e, batch *b, const char *text)
 {
-    const char *halted = e->groups[b->group].halted;
+    const group *g = &e->groups[b->group];
     for (uint32_t k = 0; k < b->n_ops; k++) {
         const op *o = &b->ops[k];
+        origin *from = find_client_origin(e, &o->to);
         release_pending_op(e, o);
-        if (o->read && !halted)
-            run_read(e, b, o, false);
+        if (!o->read || g->halted)
+            deliver_error(e, &o->to, o->read ? g->halted : text);
+        else if (!b->index)
+            move_or_run_read(e, b, o, from, from ? last_proposed_batch_of_client(g, from) : NULL);
+        else if (o->to.src & SRC_REMOTE)
+            forward_reply_leadership_lost(e, &o->to);
         else
-            deliver_error(e, &o->to, o->read ? halted : text);
+            deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
     }
     txns_refuse_all_in_batch(e, b, text);
     batch_recycle(e, b);
 }
 
-void retry_overwritten_batch(nd_engine *e, batch *b)
+void retry_overwritten_batches(nd_engine *e, group *g, uint64_t index, uint64_t term)
 {
-    for (uint32_t k = 0; k < b->n_ops; k++) {
-        const op *o = &b->ops[k];
-        release_pending_op(e, o);
-        const vshard_request req = batch_request_of(e, b, o);
-        const origin *from = find_client_origin(e, &o->to);
-        if (progress_is_overdue(e, &o->to, b->start_ms) || (from && from->is_overtaken))
-            deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
-        else
-            forward_to_new_leader(e, &e->groups[b->group], &req);
+    batch *first = g->flying, *last = NULL;
+    for (; g->flying && (g->flying->term < term || g->flying->index < index); g->flying = last->next)
+        last = g->flying;
+    if (!last)
+        return;
+    last->next = NULL;
+    forward_requeue_overwritten(e, first);
+    for (batch *b = first, *next; b; b = next) {
+        next = b->next;
+        txns_forward_to_new_leader(e, b);
+        batch_recycle(e, b);
     }
-    txns_forward_to_new_leader(e, b);
-    batch_recycle(e, b);
 }
 
 void discard_entries_up_to(nd_engine *e, group *g, uint64_t index)

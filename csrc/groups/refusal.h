@@ -15,10 +15,12 @@ void nd_engine_halt(nd_engine *e, uint32_t group, const char *text);
 void batches_requeue_for_leader(nd_engine *e, group *g, batch *b);
 /* Resubmits the batches' commands to the groups that now own their vShards, and releases the batches. */
 void batches_resubmit(nd_engine *e, batch *b);
+/* Fails the batch's writes with the error `text`. Its reads run after their clients' earlier writes. They fail too if the
+ * group is halted, or if the batch was proposed: their clients' later writes may then have been applied. */
 void refuse_batch(nd_engine *e, batch *b, const char *text);
-/* Handles a batch whose entry was overwritten by another leader. None of its commands ran, so they may be retried on
- * the new leader (forward_to_new_leader). */
-void retry_overwritten_batch(nd_engine *e, batch *b);
+/* Handles the proposed batches that can no longer commit, because an entry of this term is committed at this index. None
+ * of their commands ran, so they may be retried on the new leader. */
+void retry_overwritten_batches(nd_engine *e, group *g, uint64_t index, uint64_t term);
 /* Forgets the entries up to `index`, which will never be applied here. Their clients get UNKNOWN. */
 void discard_entries_up_to(nd_engine *e, group *g, uint64_t index);
 #endif

@@ -35,16 +35,13 @@ static void rotate_pending_groups(list *groups, uint32_t first)
 }
 
 /* Requeues the commands of batches from an earlier term, so that they are checked again: another leader may have let a
- * transaction lock their keys in the meantime. */
+ * transaction lock their keys in the meantime. Later batches go with them, or they would overtake them. */
 static void requeue_old_term_batches(nd_engine *e, group *g)
 {
-    while (g->sealed && g->sealed->term && g->sealed->term != g->term) {
-        batch *b = g->sealed;
-        g->sealed = b->next;
-        forward_requeue_batch(e, g, b, e->texts[ND_TEXT_DEPOSED]);
-        batch_recycle(e, b);
-        e->went_on = true;
-    }
+    if (!g->sealed || !g->sealed->term || g->sealed->term == g->term)
+        return;
+    batches_requeue_for_leader(e, g, batches_detach_unproposed(g));
+    e->went_on = true;
 }
 
 /* Takes batches from every group that has pending writes, until the log append reaches its size limit. */
@@ -151,8 +148,12 @@ uint32_t nd_engine_on_batches_proposed(nd_engine *e, uint32_t n)
         nd_hist_add(&e->m->batch_commands, b->commands);
     }
     e->recs_n = 0;
-    for (uint32_t i = 0; i < n && e->shared_n; i++)
-        forward_dispatch(e, &e->groups[e->recs[i].group]);
+    for (uint32_t i = 0; i < n && e->shared_n; i++) {
+        group *g = &e->groups[e->recs[i].group];
+        if (g->away.declined) /* later batches must not overtake the requeued ones */
+            batches_requeue_for_leader(e, g, batches_detach_unproposed(g));
+        forward_dispatch(e, g);
+    }
     return refused;
 }
 

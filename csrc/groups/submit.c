@@ -107,6 +107,22 @@ static void check_and_submit_write(nd_engine *e, const vshard_request *req, orig
     submit_write(e, req, from);
 }
 
+/* Returns false if no batch of the group has a command of the read's client. `shared`: the group, if it needs a lease. */
+static bool queue_read_behind_client(nd_engine *e, const group *shared, const vshard_request *req, origin *from)
+{
+    group *g = vshard_group(e, req->vshard);
+    batch *b = last_batch_of_client(g, from);
+    if (!b)
+        return false;
+    if (shared && !holds_leader_lease(shared)) {
+        forward_enqueue(e, g, req);
+        return true;
+    }
+    window_reserve_for_command(e, req->row, req->vshard, req->argv, req->argc, from);
+    defer_read(e, b, req, from, e->stamp);
+    return true;
+}
+
 void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
 {
     const group *shared = replicated_group_of(e, req->vshard);
@@ -131,18 +147,12 @@ void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
     }
     e->m->commands_read++;
     count_group_command(e, req->vshard);
-    if (has_pending_write(from, req->vshard)) {
-        group *g = vshard_group(e, req->vshard);
-        if (g->open || g->sealed || g->flying) {
-            window_reserve_for_command(e, req->row, req->vshard, req->argv, req->argc, from);
-            defer_read(e, g, req);
-            return;
-        }
-    }
     /* Only the queue's first command gets here while others wait, and the lease held when it left the queue. No row has
      * changed since. If a second check failed, it would be queued again, behind its client's later writes. */
     if (shared && shared->away.first)
         shared = NULL;
+    if (has_batched_command(from, req->vshard) && queue_read_behind_client(e, shared, req, from))
+        return;
     if (__builtin_expect(req->row == e->vsim_row, 0) && vector_sets_query(e, shared, req, read_ms(e)))
         return;
     nd_reply *r = &e->reply;

@@ -111,7 +111,7 @@ static enum read_result try_inline_read(nd_engine *e, conn *c, const nd_cmdrow *
     if (__builtin_expect(e->locked_n != 0, 0) && locks_blocking_vshard(e, row, vshard) != ND_VSHARD_NONE)
         return OTHERWISE;
     ND_ASSERT(c->origin.pending == 0 || c->origin.vshards);
-    if (has_pending_write(&c->origin, vshard))
+    if (has_batched_command(&c->origin, vshard))
         return OTHERWISE;
     const group *shared = replicated_group_of(e, vshard);
     if (shared && !shared->leads)

@@ -49,6 +49,23 @@ static inline void hears(cluster *c, client *one, const char *text)
     ND_ASSERT(one->in_len == strlen(text) && memcmp(one->in, text, one->in_len) == 0);
 }
 
+/* Proposes the only open batch in term 1, and returns its group. */
+static inline uint32_t propose_entry(nd_engine *e, uint64_t index)
+{
+    nd_wal_rec *record = nd_engine_sealed_records(e);
+    ND_ASSERT(nd_engine_seal_batches(e, now_us / 1000 << 16, 0, now_us, 0) == 1);
+    record->term = 1;
+    record->index = index;
+    nd_engine_on_batches_proposed(e, 1);
+    return record->group;
+}
+
+static inline void overwrite_first_entry(nd_engine *e, uint32_t number, uint64_t term)
+{
+    nd_engine_cache_entry(e, number, 1, term, ND_WAL_NOOP, (const uint8_t *)"", 0);
+    ND_ASSERT(nd_engine_commit(e, &(nd_commit){number, 1, 1}, 1, now_us) >= 0);
+}
+
 static inline uint32_t vshard_of(const char *key)
 {
     return nd_vshard_of_key(&(nd_arg){(const uint8_t *)key, strlen(key)});

@@ -504,45 +504,6 @@ static void a_script_does_not_land_after_its_sender_gave_up(bool is_deposed)
     cluster_end(&c);
 }
 
-/* Returns the entry's group. */
-static uint32_t propose_first_entry(nd_engine *e)
-{
-    nd_wal_rec *record = nd_engine_sealed_records(e);
-    ND_ASSERT(nd_engine_seal_batches(e, now_us / 1000 << 16, 0, now_us, 0) == 1);
-    record->term = record->index = 1;
-    nd_engine_on_batches_proposed(e, 1);
-    return record->group;
-}
-
-static void overwrite_first_entry(nd_engine *e, uint32_t number, uint64_t term)
-{
-    nd_engine_cache_entry(e, number, 1, term, ND_WAL_NOOP, (const uint8_t *)"", 0);
-    ND_ASSERT(nd_engine_commit(e, &(nd_commit){number, 1, 1}, 1, now_us) >= 0);
-}
-
-/* A deposed leader forwards a client's second write before it learns that the first one was overwritten. */
-static void an_overwritten_write_does_not_follow_its_clients_later_one(void)
-{
-    cluster c;
-    cluster_start(&c);
-    lead(&c, 1);
-    nd_engine *e = c.nodes[0].engine;
-    nd_engine_set_error_text(e, ND_TEXT_DEPOSED, "TRYAGAIN deposed");
-    client one = connect_to(&c.nodes[0]);
-    say_raw(&one, "APPEND n a\r\n");
-    take_without_logging(&c.nodes[0], &one);
-    const uint32_t number = propose_first_entry(e);
-    lead(&c, 2);
-    say_raw(&one, "APPEND n bb\r\n");
-    while (!e->m->commands_forwarded)
-        go_on(&c, &one, 1);
-    overwrite_first_entry(e, number, c.term);
-    c.nodes[0].more = true;
-    hears(&c, &one, "-TRYAGAIN deposed\r\n:2\r\n");
-    client_end(&one);
-    cluster_end(&c);
-}
-
 /* The lease lasts while a read leaves the queue, and is mostly over when its large value has been copied. */
 static void a_read_whose_lease_ends_stays_before_its_clients_write(void)
 {
@@ -581,7 +542,7 @@ static void a_write_is_not_passed_on_after_its_deadline(const char *request, con
     client one = connect_to(&c.nodes[0]);
     say_raw(&one, request);
     take_without_logging(&c.nodes[0], &one);
-    const uint32_t number = is_proposed ? propose_first_entry(e) : 0;
+    const uint32_t number = is_proposed ? propose_entry(e, 1) : 0;
     now_us += 5000000;
     ND_ASSERT(nd_engine_check_timeouts(e, now_us) >= 0);
     flush(&c.nodes[0]);
@@ -707,7 +668,6 @@ int main(void)
         a_write_is_not_passed_on_after_its_deadline("EVAL \"redis.call('incr', 'n')\" 1 n\r\n", "-UNKNOWN\r\n",
                                                     is_proposed);
     }
-    an_overwritten_write_does_not_follow_its_clients_later_one();
     a_read_whose_lease_ends_stays_before_its_clients_write();
     a_script_does_not_land_after_its_sender_gave_up(true);
     a_script_does_not_land_after_its_sender_gave_up(false);

@@ -55,7 +55,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
     b->index = 0;
     b->term = e->groups[number].shared ? e->groups[number].term : 0;
     b->n_ops = b->commands = 0;
-    b->grows = 0;
+    b->grows = b->read_stamp = 0;
     b->needs_space = b->is_part = b->joined = b->splits = false;
     b->txns = NULL;
     b->beside = NULL;
@@ -226,6 +226,13 @@ static uint64_t receipt_tag_of(const nd_engine *e, const group *g, const vshard_
     return has_results ? slice_receipt_tag(&req->argv[1], req->vshard) : 0;
 }
 
+static void count_pending_command(origin *from, uint32_t vshard)
+{
+    from->is_overtaken &= from->pending > 0;
+    from->pending++;
+    from->vshards |= 1ull << (vshard & 63);
+}
+
 void submit_write(nd_engine *e, const vshard_request *req, origin *from)
 {
     uint32_t number = group_number_of_vshard(e, req->vshard);
@@ -251,9 +258,8 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
     e->gathered_bytes += size + grows;
     e->pending++;
     if (from) {
-        from->is_overtaken &= from->pending > 0;
-        from->pending++;
-        from->vshards |= 1ull << (req->vshard & 63);
+        count_pending_command(from, req->vshard);
+        from->last_batch = b->number > from->last_batch ? b->number : from->last_batch;
         from->largest = size > from->largest ? (uint32_t)size : from->largest;
     }
     e->m->commands_write++;
@@ -273,7 +279,28 @@ void release_pending_op(nd_engine *e, const op *o)
     }
 }
 
-void defer_read(nd_engine *e, group *g, const vshard_request *req)
+static batch *last_batch_up_to(batch *first, uint64_t number)
+{
+    batch *last = NULL;
+    for (batch *b = first; b; b = b->next)
+        last = b->number <= number ? b : last;
+    return last;
+}
+
+batch *last_proposed_batch_of_client(const group *g, const origin *from)
+{
+    return last_batch_up_to(g->flying, from->last_batch);
+}
+
+batch *last_batch_of_client(const group *g, const origin *from)
+{
+    if (g->open && g->open->number <= from->last_batch)
+        return g->open;
+    batch *sealed = last_batch_up_to(g->sealed, from->last_batch);
+    return sealed ? sealed : last_proposed_batch_of_client(g, from);
+}
+
+void defer_read(nd_engine *e, batch *b, const vshard_request *req, origin *from, uint64_t stamp)
 {
     size_t size = logged_command_size(req->argv, req->argc);
     if (e->deferred_bytes + size > e->cfg.gather_bytes_max) {
@@ -281,13 +308,11 @@ void defer_read(nd_engine *e, group *g, const vshard_request *req)
         deliver_error(e, req->to, e->texts[ND_TEXT_OVERLOAD]);
         return;
     }
-    /* Attach the read to the group's newest batch of writes, so that it runs after every write that it must see. */
-    batch *b = g->open ? g->open : g->sealed ? g->sealed_last : g->flying_last;
-    ND_ASSERT(b);
     op *o = batch_add_op(b);
-    *o = (op){
-        .to = *req->to, .read = true, .early = g->open || g->sealed, .vshard = (uint16_t)req->vshard, .row = req->row};
+    *o = (op){.to = *req->to, .read = true, .is_counted = true, .vshard = (uint16_t)req->vshard, .row = req->row};
     o->offset = log_append_command(&b->reads, req->row->id, (uint16_t)req->vshard, req->argv, req->argc, size);
+    b->read_stamp = stamp > b->read_stamp ? stamp : b->read_stamp;
+    count_pending_command(from, req->vshard);
     e->deferred_bytes += size;
     e->pending++;
 }

@@ -13,11 +13,8 @@
 
 typedef struct op {
     dest to;
-    bool read; /* a read that waits for its client's earlier writes; its arguments are in batch.reads */
-    /* Set for a read that arrived before the writes that it waits for were proposed. Their commit proves that this
-     * replica was still the leader, so the read needs no leader lease. */
-    bool early;
-    bool is_counted; /* a write that counts in its origin's `pending`, as the steps of a transaction do not */
+    bool read;       /* a read that waits for its client's earlier writes; its arguments are in batch.reads */
+    bool is_counted; /* it counts in its origin's `pending`, as the steps of a transaction do not */
     uint16_t vshard;
     uint32_t offset;
     const nd_cmdrow *row;
@@ -32,6 +29,7 @@ struct batch {
     bytes entry;     /* the encoded log entry: header and commands */
     bytes trailer;   /* its items, until the entry is complete (trailer.h) */
     bytes reads;
+    uint64_t read_stamp; /* when the last of those arrived; this replica had the lease then */
     op *ops;
     uint32_t n_ops, cap_ops;
     uint32_t commands;
@@ -102,6 +100,11 @@ void seal_open_batch(group *g);
 bool group_has_batch_up_to(const group *g, uint64_t number);
 /* Returns the tag under which replicas keep the results of a transaction's slice for this vShard. */
 uint64_t slice_receipt_tag(const nd_arg *tx, uint32_t vshard);
-/* Makes a read wait for the writes that the group has collected or proposed. */
-void defer_read(nd_engine *e, group *g, const vshard_request *req);
+/* Returns the last of the group's batches that may hold one of the client's commands, or NULL. The second function
+ * considers only proposed batches. */
+batch *last_batch_of_client(const group *g, const origin *from);
+batch *last_proposed_batch_of_client(const group *g, const origin *from);
+/* Makes a read run at the end of that batch. The read must have arrived under the leader's lease, at `stamp`. Every state
+ * from then on is recent enough for it, so it needs no lease when it runs. */
+void defer_read(nd_engine *e, batch *b, const vshard_request *req, origin *from, uint64_t stamp);
 #endif

@@ -70,6 +70,9 @@ static uint64_t tag_for_sending(const nd_engine *e, const forward_cmd *k)
 static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
 {
     ND_ASSERT(k->state == FORWARD_QUEUED);
+    origin *from = is_guest(k) ? NULL : find_client_origin(e, &k->req.to);
+    if (has_batched_command(from, k->req.vshard))
+        from->is_overtaken = true;
     k->id = (uint32_t)++e->last_tag;
     k->tag = tag_for_sending(e, k);
     k->sent_us = k->tag ? nd_clock_us() : 0;
@@ -173,6 +176,8 @@ static remote *next_hop(nd_engine *e, const group *g)
     remote *leader = g->leader ? remote_find_or_add(e, g->leader) : NULL;
     if (g->term <= g->away.refused)
         return NULL;
+    if (g->leader && g->leader == e->member)
+        return NULL; /* it is handing over; if that fails, it must have all its commands to run them in order */
     if (leader && leader->up)
         return takes_commands(leader) ? leader : NULL;
     if (!g->leader && now_ms - g->away.first->start_ms < ASK_OTHERS_MS)
@@ -397,9 +402,6 @@ void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
     forward_cmd *k = forward_queue_copy(e, req);
     if (!k)
         return;
-    origin *from = is_guest(k) ? NULL : find_client_origin(e, req->to);
-    if (has_pending_write(from, req->vshard))
-        from->is_overtaken = true;
     forward_queue_append(&g->away, k);
     if (!g->away.unsent)
         g->away.unsent = k;
@@ -544,6 +546,51 @@ void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *t
     g->away.unsent = g->away.first;
 }
 
+/* Returns a copy of an overwritten command for the queue, or answers it and returns NULL. */
+static forward_cmd *copy_overwritten_command(nd_engine *e, const batch *b, const op *o)
+{
+    if (o->to.src & SRC_REMOTE) {
+        forward_reply_leadership_lost(e, &o->to);
+        return NULL;
+    }
+    const origin *from = find_client_origin(e, &o->to);
+    const bool may_be_overtaken = from ? from->is_overtaken : o->is_counted; /* a closed connection leaves no record */
+    if (may_be_overtaken || !o->to.patient || progress_is_overdue(e, &o->to, b->start_ms)) {
+        deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
+        return NULL;
+    }
+    const vshard_request req = batch_request_of(e, b, o);
+    forward_cmd *k = forward_queue_copy(e, &req);
+    if (k) {
+        k->start_ms = b->start_ms;
+        progress_renew(e, &o->to, &k->start_ms, progress_now_ms(e));
+    }
+    return k;
+}
+
+void forward_requeue_overwritten(nd_engine *e, const batch *first)
+{
+    away newest_first = {0};
+    for (const batch *b = first; b; b = b->next)
+        for (const op *o = b->ops; o < b->ops + b->n_ops; o++) {
+            forward_cmd *k = copy_overwritten_command(e, b, o);
+            release_pending_op(e, o);
+            if (k)
+                forward_queue_insert(&newest_first, NULL, k);
+        }
+    for (forward_cmd *k = newest_first.first, *next; k; k = next) {
+        away *a = &vshard_group(e, k->req.vshard)->away; /* a split may have moved the vShard */
+        next = k->next;
+        forward_queue_insert(a, NULL, k);
+        a->returned = a->returned ? a->returned : k;
+        a->unsent = k;
+        a->has_no_steps &= !k->is_step;
+    }
+    for (group *g = e->groups; g < e->groups + e->groups_n; g++)
+        if (g->away.returned)
+            forward_dispatch(e, g);
+}
+
 /* ---- the receiving worker: the leader or a relay ---- */
 
 /* Relays a command to the leader, which the sender cannot reach. Returns false if this worker cannot reach the leader
@@ -585,7 +632,7 @@ void forward_serve_command(nd_engine *e, const vshard_request *received, const u
         return;
     if (!same_term || !g->leads)
         forward_reply_not_leader(e, &to);
-    else if (g->away.first || !g->lease_us || turn_time_exceeds_budget(e, e->remote_ns) ||
+    else if (g->away.first || g->away.declined || !g->lease_us || turn_time_exceeds_budget(e, e->remote_ns) ||
              waits_for_checkpoint(e, req.row, &to))
         forward_enqueue(e, g, &req);
     else

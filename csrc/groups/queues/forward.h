@@ -87,6 +87,9 @@ void forward_restore_newer(group *g, const away *aside);
  * They keep their arrival order in the group's forwarding queue. Commands from other nodes go back to their senders,
  * and any that cannot be requeued get the error `text`. The caller must call forward_dispatch afterwards. */
 void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *text);
+/* The same for a list of proposed batches that another leader has overwritten. Their commands go before all others, and
+ * are dispatched. One gets an error instead if a later command of its client has been sent already. */
+void forward_requeue_overwritten(nd_engine *e, const batch *first);
 /* Queues for the group's new leader a command that did not run because leadership changed. The client gets an error
  * instead if it follows redirects itself, or if it has later writes pending, which may already have run. A command from
  * another node goes back to its sender. */

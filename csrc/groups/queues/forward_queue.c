@@ -115,12 +115,11 @@ static bool is_same_client(const forward_cmd *k, const forward_cmd *other)
            (!(a->conn & CONN_CALL) && a->src == b->src && a->conn == b->conn && a->gen == b->gen);
 }
 
-/* Whether two commands of one client must take effect in their order. */
+/* Whether two commands of one client must run in their order. Two reads must too, or a counter could seem to fall. */
 static bool are_ordered(const forward_cmd *k, const forward_cmd *later)
 {
     const uint32_t any = k->req.row->flags | later->req.row->flags, both = k->req.row->flags & later->req.row->flags;
-    return (any & ND_CMD_WRITE) &&
-           (k->req.vshard == later->req.vshard || (any & ND_CMD_GROUP_ALL) || (both & ND_CMD_TXN));
+    return k->req.vshard == later->req.vshard || (any & ND_CMD_GROUP_ALL) || (both & ND_CMD_TXN);
 }
 
 forward_cmd *forward_queue_remove_as_run(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)

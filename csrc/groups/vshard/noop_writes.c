@@ -44,7 +44,7 @@ bool noop_try_without_logging(nd_engine *e, const vshard_request *req, const ori
     const int64_t now_ms = (int64_t)(e->stamp >> 16);
     const group *g = replicated_group_of(e, req->vshard);
     const bool tells = e->notify->classes != 0;
-    if ((req->row->flags & LOGGED_ALWAYS) || has_pending_write(from, req->vshard))
+    if ((req->row->flags & LOGGED_ALWAYS) || has_batched_command(from, req->vshard))
         return false;
     if (tells)
         notify_before_write(e, req->row, req->vshard, req->argv, req->argc, now_ms);

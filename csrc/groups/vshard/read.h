@@ -4,6 +4,6 @@
 #include "engine/engine.h"
 #include "groups/log/batch.h"
 
-/* Call once those writes are committed (`committed`) or refused. */
-void run_read(nd_engine *e, batch *b, const op *o, bool committed);
+/* Call once those writes are committed or refused. */
+void run_read(nd_engine *e, batch *b, const op *o);
 #endif
