@@ -10,6 +10,8 @@ import pytest
 from redis.crc import key_slot
 
 from tests.process.node import PATIENT, Node, wait_for
+from tests.seeds import SEED
+from tools.drilling.streaming import StreamingClients
 from tools.support.raw import RawConnection, encode
 
 pytestmark = pytest.mark.process
@@ -199,3 +201,16 @@ def test_only_strict_order_ends_a_pipeline_at_a_lost_write(node, link, stopped_w
         assert link.next() == b":1\r\n"
     assert run(observer, [("LLEN", key)]) == [b":%d\r\n" % (not is_strict(node))]
     wait_for(lambda: run(observer, [("EXISTS", key_at(1, "job"))]) == [b":0\r\n"], "the worker to restart")
+
+
+def test_streamed_commands_keep_their_order(node, link):
+    anchors = [key_at(0, "a"), key_at(0, "b"), key_at(1, "c")]
+    clients = StreamingClients([node.port], anchors, 8, SEED, gap_s=0.001)
+    clients.start()
+    try:
+        for replies in range(1000, 20_000, 1000):
+            wait_for(lambda wanted=replies: clients.strange or clients.done.total() > wanted, "more replies")
+    finally:
+        clients.stop()
+    assert not clients.strange
+    assert set(clients.done) == {"streamed commands"}

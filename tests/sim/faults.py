@@ -241,8 +241,19 @@ class Injector:
         return True
 
     def do_hang_disk(self, for_us: int) -> bool:
-        process = self._process()
-        if not process.alive or process.hung:
+        return self._hang(self._process(), for_us)
+
+    def do_outage(self, for_us: int) -> bool:
+        """A leader loses its network, and a moment later its volume. They come back in any order."""
+        leader = self._leader()
+        if leader is None:
+            return False
+        hangs_us = self.world.between(for_us // 2, for_us * 5 // 4)
+        self.world.after(self.world.between(0, 100_000), self._hang, leader, hangs_us)
+        return self._block(self.cluster.network.across({leader.node}), for_us)
+
+    def _hang(self, process: Process, for_us: int) -> bool:
+        if not self.active or not process.alive or process.hung:
             return False
         process.hung = True
         self.world.after(for_us, self._unhang, process, process.life)
@@ -390,7 +401,7 @@ class Injector:
             process.arrive(process.propose_split, len(cluster.groups) + 1, cluster.wanted)
         return True
 
-    def do_transfer(self, for_us: int) -> bool:
+    def do_transfer(self, for_us: int, tells_engine: bool = False) -> bool:
         group = self.world.rng.choice(list(self.cluster.groups))
         leader = self.cluster.leader(group)
         if leader is None:
@@ -400,8 +411,16 @@ class Injector:
         if not voters:
             return False
         refused = core.transfer(leader.now(), self.world.rng.choice(voters))
+        if tells_engine:
+            leader.service.mark_all_stale()
         leader.stir()
         return refused is None
+
+    def do_planned_transfer(self, for_us: int) -> bool:
+        """The engine learns of it at once, and not from a refused proposal. Slow links may make it fail."""
+        if self.world.chance(0.3):
+            self._clog(self.cluster.network.into(self._node()), self.world.now_us + for_us)
+        return self.do_transfer(for_us, tells_engine=True)
 
     def do_campaign(self, for_us: int) -> bool:
         """Somebody starts an election that nobody needs."""

@@ -1,6 +1,7 @@
 """All mutations that hunt.py puts into the product: classic bugs of Raft, and those of the neighbouring files."""
 
 from tests.sim.mutation import Mutation
+from tests.sim.ordermutations import ORDER_MUTATIONS
 from tests.sim.receiptmutations import RECEIPT_MUTATIONS
 from tests.sim.splitmutations import SPLIT_MUTATIONS
 from tests.sim.txnmutations import TXN_MUTATIONS
@@ -273,4 +274,4 @@ RAFT_MUTATIONS: dict[str, Mutation] = {
 }
 
 
-MUTATIONS = RAFT_MUTATIONS | TXN_MUTATIONS | SPLIT_MUTATIONS | RECEIPT_MUTATIONS
+MUTATIONS = RAFT_MUTATIONS | TXN_MUTATIONS | SPLIT_MUTATIONS | RECEIPT_MUTATIONS | ORDER_MUTATIONS

@@ -17,6 +17,7 @@ from nodedb_node.raft.quorum import INFINITY
 from tests.sim.checkers import require
 from tests.sim.cluster import Cluster
 from tests.sim.faults import Injector
+from tests.sim.pipeline_clients import PipelineClients
 from tests.sim.sessions import Sessions
 from tests.sim.spec import Spec
 from tests.sim.workloads import Workload
@@ -54,7 +55,10 @@ class Run:
         self.cluster = Cluster(self.world, spec)
         self.workloads: list[Any] = [Workload(self.cluster, shape, i) for i, shape in enumerate(spec.workload)]
         if spec.transactions is not None:
-            self.workloads.append(Sessions(self.cluster, spec.transactions))
+            sessions = Sessions(self.cluster, spec.transactions)
+            self.workloads.append(sessions)
+            if spec.transactions.streaming_clients:
+                self.workloads.append(PipelineClients(self.cluster, sessions.keys.lists))
         self.injector = Injector(self.cluster, spec.fault)
 
     def go(self, steps: int) -> None:

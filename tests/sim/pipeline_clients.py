@@ -1,0 +1,99 @@
+"""Simulated clients that go on sending while replies are outstanding, as ioredis and Lettuce do (pipelines.py)."""
+
+import itertools
+from collections import Counter
+from typing import Any
+
+from tests.sim.checkers import require
+from tests.sim.pipelines import Pipeline, draw_mix
+from tests.sim.sessions import Link
+from tools.support.wire import ErrorReply, encode
+
+GAPS_US = (2_000, 10_000, 40_000, 200_000)
+BURSTS = (1, 1, 3, 12)
+DEPTHS = (3, 10, 60)
+
+
+class PipelineClients:
+    """All such clients of a run, which share one mix; a workload like those of workloads.py."""
+
+    undecided = 0
+
+    def __init__(self, cluster: Any, anchors: list[str]) -> None:
+        self.cluster = cluster
+        self.mix = draw_mix(cluster.world.rng, anchors)
+        self.counters = Counter[str]()
+        self.connection_numbers = itertools.count()
+        self.histories: dict[str, list[Any]] = {"replies": []}
+        self.stopped = False
+
+    def setup(self) -> None:
+        shape = self.cluster.spec.transactions
+        self.clients = [PipelineClient(self, shape.clients + 1 + index) for index in range(shape.streaming_clients)]
+
+    def start(self) -> None:
+        for client in self.clients:
+            client.tick()
+
+    def stop(self) -> None:
+        self.stopped = True
+
+    def check(self) -> None:
+        """Each reply was checked when it arrived."""
+
+
+class PipelineClient:
+    """Keeps its connection until the node's process ends."""
+
+    def __init__(self, workload: PipelineClients, number: int) -> None:
+        self.workload = workload
+        self.number = number
+        self.cluster = workload.cluster
+        self.world = workload.cluster.world
+        self.link: Link | None = None
+        self.gap_us = self.world.rng.choice(GAPS_US)
+        self.burst = self.world.rng.choice(BURSTS)
+        self.depth = self.world.rng.choice(DEPTHS)
+
+    @property
+    def busy(self) -> bool:
+        return self.link is not None and bool(self.pipeline.unanswered)
+
+    def tick(self) -> None:
+        if self.workload.stopped:
+            return
+        self.world.after(self.world.between(1, self.gap_us * self.burst), self.tick)
+        if self.link is None:
+            self._connect()
+        elif self.process.alive and len(self.pipeline.unanswered) < self.depth:
+            commands = self.pipeline.draw(self.world.between(1, self.burst))
+            self.cluster.client_messages += 1
+            self.link.socket.sendall(b"".join(encode(*words) for words in commands))
+            self.process.call()
+
+    def _connect(self) -> None:
+        workload = self.workload
+        self.process = self.cluster.process(self.world.rng.choice(self.cluster.nodes), 0)
+        if self.process.alive:
+            name = f"c{next(workload.connection_numbers)}n{self.process.node}"
+            self.pipeline = Pipeline(name, self.world.rng, workload.mix, workload.counters)
+            self.link = Link(self.process.address)
+            self.process.come(self)
+
+    def look(self) -> None:
+        """The node may have answered."""
+        self.link.fill()
+        while replies := self.link.take(1):
+            (reply,) = replies
+            self.pipeline.check(reply)
+            if not isinstance(reply, ErrorReply):
+                self.workload.histories["replies"].append(reply)
+                continue
+            self.world.fault(f"reply.{reply.kind}")
+            if self.cluster.spec.transactions.knows_outcomes:
+                require(reply.kind != "UNKNOWN", "outcome", f"client {self.number} got {reply}")
+
+    def lose(self, link: Link) -> None:
+        """The process that had this connection has ended."""
+        link.close()
+        self.link = None
