@@ -40,7 +40,7 @@ spec:
       labels: {app: nodedb}
     spec:
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 630  # the wait in preStop, and the node's own shutdown
+      terminationGracePeriodSeconds: 670  # the wait in preStop, and the largest [supervise] drain_ms
       securityContext:
         runAsNonRoot: true
         runAsUser: 999

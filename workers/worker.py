@@ -268,6 +268,7 @@ class Worker:
             turns=self.turns,
             link=self.link,
             stop_services=self._stop_services,
+            drain_sql_sessions=self.sessions.sql.gate.close_for_shutdown,
             barriers=StopBarriers(self.shm, self.boot.worker, self.boot.workers),
             drain_ms=self.boot.config.supervise.drain_ms,
             remote_requests=self.sessions.relay.remote_requests,

@@ -6,14 +6,17 @@ import os
 import random
 import signal
 
+import psycopg
 import pytest
 
 from tests.process.cluster import three_nodes
 from tests.process.node import PATIENT, REPLY_S, Node, wait_for
 from tests.process.pem import Authority
+from tests.process.postgres_writers import open_session, postgres_writers
 from tests.process.test_client_tls import TlsConnection, context, settings, tls_ports
 from tests.process.writers import KINDS, Writer, create_table, writing
 from tests.seeds import run_seed
+from tools.support.cluster import SQL_PORT_OFFSET
 from tools.support.wire import Connection, encode
 
 pytestmark = pytest.mark.process
@@ -32,6 +35,7 @@ def authority(tmp_path_factory):
 def shared_node(tmp_path_factory, authority):
     tls = settings(authority, "both", tls_port=0, tls_worker_port=0)
     with Node(tmp_path_factory.mktemp("node"), PATIENT | tls | {"supervise.drain_ms": DRAIN_MS}, workers=2) as made:
+        made.settings["sql.port"] = made.port + 9
         yield made
 
 
@@ -50,6 +54,14 @@ def differences(writers, port):
         return [line for writer in writers for line in writer.differences(link)]
 
 
+def login_error(port):
+    try:
+        psycopg.connect(host="127.0.0.1", port=port, user="default").close()
+    except psycopg.OperationalError as error:
+        return str(error)
+    return ""
+
+
 def remaining_replies(link):
     replies = []
     with contextlib.suppress(ConnectionError):
@@ -65,12 +77,19 @@ def test_the_stored_items_are_those_that_were_answered(node, authority, trial):
     writers += [Writer(kind, TlsConnection(tls_ports(node)[0], context(authority), REPLY_S), rng) for kind in KINDS]
     with Connection(node.port, REPLY_S) as operator:
         create_table(operator)
+        sql_port = node.settings["sql.port"]
+        writers += postgres_writers(sql_port, rng) + postgres_writers(sql_port, rng, "require")
+        unfinished = open_session(sql_port)
+        unfinished.execute("BEGIN")
         with writing(writers):
             if trial % 2:
                 operator.send(("SHUTDOWN",))
             else:
                 node.signal(signal.SIGTERM)
+            wait_for(lambda: "is shutting down" in login_error(sql_port), "logins to be refused", REPLY_S)
+            unfinished.execute(f"INSERT INTO items VALUES ('late', {trial}); COMMIT")
             wait_for_clean_exit(node)
+        unfinished.close()
     assert differences(writers, node.start().port) == []
     assert [writer.errors for writer in writers if writer.errors] == []
 
@@ -115,16 +134,22 @@ def test_a_stop_waits_for_late_workers_and_late_readers_but_not_for_idle_clients
 def test_commands_between_nodes_are_answered(tmp_path):
     """The stopping node forwards its clients' commands, and runs those of another node's."""
     rng = random.Random(run_seed())
-    with three_nodes(tmp_path, workers=2, SUPERVISE_DRAIN_MS=str(DRAIN_MS), CLIENTS_DEADLINE_MS="60000") as cluster:
+    limits = {"SUPERVISE_DRAIN_MS": str(DRAIN_MS), "CLIENTS_DEADLINE_MS": "60000"}
+    with three_nodes(tmp_path, workers=2, SQL_PORT="1", **limits) as cluster:
         with Connection(cluster.port(1), REPLY_S) as link:
             create_table(link)
         for stopping, staying in ((1, 2), (2, 3)):
             wait_for(lambda: not cluster.missing() and cluster.leaders_are_balanced(), "balanced leaders", 120)
             ports = cluster.port(stopping), cluster.port(staying)
             writers = [Writer(kind, Connection(port, REPLY_S), rng) for port in ports for kind in KINDS]
-            with writing(writers):
+            writers += postgres_writers(cluster.port(stopping, SQL_PORT_OFFSET), rng)
+            holder = open_session(cluster.port(stopping, SQL_PORT_OFFSET))
+            holder.execute(f"SELECT pg_advisory_lock({stopping})")
+            with contextlib.closing(holder), writing(writers):
                 os.kill(cluster.pid(stopping), signal.SIGTERM)
                 wait_for(lambda number=stopping: not cluster.pid(number), "the node to stop", REPLY_S)
+            with open_session(cluster.port(staying, SQL_PORT_OFFSET)) as successor:
+                assert successor.execute(f"SELECT pg_try_advisory_lock({stopping})").fetchone() == (True,)
             assert differences(writers, cluster.port(staying)) == []
             assert not cluster.node(stopping).find_log(LATE)
             cluster.spawn(stopping)

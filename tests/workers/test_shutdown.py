@@ -23,8 +23,9 @@ class StoppingWorker:
         self.request = Future()
         self.confirmation = Future()
         self.lane = Mock(drained=False)
-        self.members = Mock()
-        self.loop = Mock(create_task=lambda _: self.confirmation)
+        self.sql_drain = Future()
+        self.members = Mock(**{"announce_leaving.return_value": self.confirmation})
+        self.loop = Mock(create_task=lambda future: future)
         self.engine = Mock(**{"pending.return_value": 1, "dismiss.side_effect": lambda whom, _: self.connections[whom]})
         self.barriers = Mock(have_all_reached=lambda barrier: barrier <= self.barrier_of_others)
         self.shutdown = shutdown.Shutdown(
@@ -36,6 +37,7 @@ class StoppingWorker:
             barriers=self.barriers,
             drain_ms=8000,
             stop_services=Mock(),
+            drain_sql_sessions=lambda: self.sql_drain,
             remote_requests=[self.request],
         )
 
@@ -53,6 +55,7 @@ class StoppingWorker:
 
     def finish_own_work(self):
         self.connections = dict.fromkeys(Dismissal, 0)
+        self.sql_drain.set_result(None)
         self.request.set_result(None)
         self.confirmation.set_result(None)
         self.engine.pending.return_value = 0
@@ -74,6 +77,9 @@ def test_each_stage_waits_for_its_own_work(worker):
     worker.now_us = SECOND_US
     assert worker.last_step() == "clients"
     worker.connections[Dismissal.CLIENTS] = 0
+    assert worker.last_step() == "clients"
+    assert not worker.barriers.reach.called
+    worker.sql_drain.set_result(None)
     assert worker.last_step() == "clients"
     worker.request.set_result(None)
     assert worker.last_step() == "other nodes"

@@ -1,13 +1,14 @@
 """A worker's orderly shutdown after SIGTERM. Does I/O: timers of the event loop.
 
 Invariant: within the time limit, every command that has begun gets its reply. A command may need any worker, sidecar
-or lane of the node, so those who send commands go first: the clients, the other nodes, and then the sidecars.
+or lane of the node, so those who send commands go first: the clients of both ports, the other nodes, and then the
+sidecars.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -48,9 +49,11 @@ class Shutdown:
     barriers: StopBarriers
     drain_ms: int
     stop_services: Callable[[], None]  # stops the services outside the C engine, such as the Sentinel port
+    drain_sql_sessions: Callable[[], Coroutine[Any, Any, None]]
     remote_requests: Collection[asyncio.Future[Any]]  # what the engines are doing for other nodes
     begun: bool = field(default=False, init=False)
     _began_us: int = field(default=0, init=False)
+    _sql_drain: asyncio.Task[None] = field(init=False)
     _stages: Iterator[Condition] = field(init=False)
     _is_stage_done: Condition = field(init=False)
     _is_advancing: bool = field(default=False, init=False)
@@ -64,6 +67,7 @@ class Shutdown:
         self._stages = self._run_stages()
         self._is_stage_done = lambda: False
         self.stop_services()
+        self._sql_drain = self.loop.create_task(self.drain_sql_sessions())
         self.engine.stop_listening()
         self.engine.begin_drain()
         if self.link.reconciler is not None:
@@ -108,6 +112,9 @@ class Shutdown:
         yield lambda: not self._dismiss(Dismissal.CLIENTS) or self._has_lasted(self._clients_us)
         if connections := self._dismiss(Dismissal.CLIENTS):
             log.warning("the stop is overdue: clients may miss replies", connections=connections)
+        yield lambda: self._sql_drain.done() or self._has_lasted(self._clients_us)
+        if not self._sql_drain.done():
+            log.warning("the stop is overdue: SQL sessions may keep their locks until the lease ends")
         have_all_reached = self._reach(Barrier.CLIENTS_GONE)
         yield lambda: have_all_reached() or self._has_lasted(self._clients_us)
 

@@ -47,6 +47,7 @@ from workers.engines.sql.wire import (
     Changes,
     Denied,
     Disconnect,
+    DrainSessions,
     GetDefinitions,
     GetPortConfig,
     GetTableStats,
@@ -121,6 +122,8 @@ class Process:
                 return 0 if self.port is None else self.port.disconnect(wanted)
             case CancelStatement(key):
                 return 0 if self.port is None else self.port.cancel(key)
+            case DrainSessions() as order:
+                return self._drain_sessions(order)
             case ReclaimLocks(term):
                 return self.locks.reclaim_locks(term)
             case GetTableStats(table, is_filled):
@@ -131,6 +134,11 @@ class Process:
                 return self.shelf.unload(table)
             case PeerRequest(raw, vshards):
                 return fragments.handle_peer_request(self.home, raw, vshards)
+
+    async def _drain_sessions(self, order: DrainSessions) -> None:
+        if self.port is not None:
+            await self.port.drain(order)
+        await self.locks.flush_releases()
 
     async def _run_sql_command(self, asked: RunCommand) -> bytes:
         """The reply to the command SQL."""

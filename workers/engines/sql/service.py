@@ -25,6 +25,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.idle_tables import IdleTables
 from workers.engines.sql.lock_placement import LockPlacement, may_locks_outlive_table
 from workers.engines.sql.locks.leases import LockCall
+from workers.engines.sql.port_gate import PortGate
 from workers.engines.sql.rights_cache import ChangeCounter
 from workers.engines.sql.run.isolation import PauseLength, Sequencer, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
@@ -122,6 +123,7 @@ class SqlService:
         if inboxes := host.boot.inboxes.get("sql"):
             self.sidecar.more_fds = [host.boot.sql_counts_fd, *itertools.chain(*inboxes)]
         self._accepts_clients = asyncio.Event()
+        self.gate = PortGate(host, self.sidecar)
         self.pause = SharedPause(self._change_counter.fd)
         self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # the tables whose rows the process holds
@@ -357,6 +359,7 @@ class SqlService:
 
     async def _authenticate(self, client: Authenticate) -> AuthResult:
         try:
+            self.gate.admit_login()
             return AuthResult(await self.enter(client))
         except SqlError as error:
             return AuthResult("", [error.code, error.message, error.hint])

@@ -101,6 +101,14 @@ class ReclaimLocks(Struct, frozen=True, tag="reclaim"):
     term: int
 
 
+class DrainSessions(Struct, frozen=True, tag="drain"):
+    """End the sessions of the PostgreSQL port. Reply: null, when they have ended and their locks are released."""
+
+    reason: str  # for the clients
+    transactions_s: float  # after this time, open transactions are rolled back
+    commits_s: float  # after this time, connections are closed even without their replies
+
+
 ToSql = (
     OpenTables
     | RunCommand
@@ -111,6 +119,7 @@ ToSql = (
     | Disconnect
     | CancelStatement
     | ReclaimLocks
+    | DrainSessions
 )
 
 # ---- from the SQL process ----

@@ -104,6 +104,11 @@ class LockClient:
         if self._requests.pop(request.wanted.ticket, None):
             self._enqueue_operation(request.wanted.ticket)
 
+    async def flush_releases(self) -> None:
+        """Waits until the lock table has all releases so far, if it can be reached."""
+        if self._registration and self._sending is not None:
+            await asyncio.wait([self._sending], timeout=CALL_S)
+
     def _enqueue_request(self, request: Request) -> None:
         self._enqueue_operation(request.wanted)
         if request.is_probe:

@@ -71,6 +71,7 @@ DESCRIPTIONS_MAX = 64
 IDLE_IN_TRANSACTION = SqlError("25P03", "terminating connection due to idle-in-transaction timeout")
 IDLE_SESSION = SqlError("57P05", "terminating connection due to idle-session timeout")
 AWAIT_INPUT = AwaitInput()
+CONNECTION_CHECKS = "", "select 1", "-- ping"  # what pools send before they hand a connection out
 UNSENT_BYTES = 1 << 16  # rows are buffered up to this size before a flush
 ANSWERS = {"show", "fetch", "check", *map(str.lower, READS)}  # statements that give rows
 WRITING = {"copy", "truncate", *map(str.lower, WRITES)}
@@ -137,6 +138,9 @@ class Protocol:
         self._deferring = False  # the session has a transaction to end
         self._alone = False  # the running statement is all that the client sends before it waits
         self._is_ready = True  # no message has followed the last ReadyForQuery
+        self._last_text = ""  # of the last query or bound statement
+        self.is_ending = False  # `run_connection` returns between two transactions
+        self.honors_check = False  # but not right after a login or a pool's check, which promise a usable connection
         self.settings = SessionSettings("", {})
         self._reported = dict[str, str]()  # the settings as the client knows them
 
@@ -145,6 +149,12 @@ class Protocol:
         """Whether it has unread rows or uncommitted writes. The user's rights are not checked again for these."""
         portals = (bound.portal for bound in self._bound.values())
         return self._writes > 0 or self._cursors.has_rows or any(portal and portal.rows_left for portal in portals)
+
+    @property
+    def _may_end(self) -> bool:
+        if self._state != "I" or not self._is_ready:
+            return False
+        return not (self.honors_check and self._last_text.strip("; ").lower() in CONNECTION_CHECKS)
 
     @property
     def idle_limit(self) -> tuple[int, SqlError]:
@@ -192,7 +202,7 @@ class Protocol:
     # ---- coming in ----
 
     def run_connection(self) -> Talk[None]:
-        """Runs the protocol from the startup message until the client disconnects."""
+        """Runs the protocol from the startup message until the client disconnects or the session ends."""
         try:
             if (yield from self._handle_startup()):
                 yield from self._serve_messages()
@@ -256,7 +266,7 @@ class Protocol:
 
     def _serve_messages(self) -> Talk[None]:
         failed = False  # after an error, messages are skipped until Sync
-        while True:
+        while not (self.is_ending and self._may_end):
             if not self._buffer or (message := self._take_message()) is None:
                 yield AWAIT_INPUT
                 continue
@@ -347,6 +357,7 @@ class Protocol:
 
     def _run_simple_query(self, text: str) -> Talk[None]:
         statements = split_statements(_check_length(text))
+        self._last_text = text
         if not statements:
             self.written.append(wire.EMPTY)
         self._alone = len(statements) == 1
@@ -382,6 +393,7 @@ class Protocol:
         self, name: str, statement_name: str, forms: list[int], given: list[bytes | None], formats: list[int]
     ) -> Talk[None]:
         statement = self._find_statement(statement_name)
+        self._last_text = statement.text
         if len(given) != len(statement.oids):
             raise SqlError("08P01", f"received {len(given)} parameters, but the statement has {len(statement.oids)}")
         if len(forms) > 1 and len(forms) != len(given):

@@ -7,9 +7,12 @@ the unread output are bounded.
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import secrets
 import socket
 import ssl
+import sys
+import termios
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -19,11 +22,12 @@ from cryptography import x509
 
 from nodedb_node import log
 from nodedb_node.host.inboxes import Inbox
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.session_locks import ADVISORY_LOST
 from workers.engines.sql.pgwire.activity import ActivityMeter
 from workers.engines.sql.pgwire.balancer import Balancer, ConnectionCounts
 from workers.engines.sql.pgwire.dispatch import Dispatcher
+from workers.engines.sql.pgwire.drain import drain_sessions
 from workers.engines.sql.pgwire.protocol import ConnectionSecurity, Protocol
 from workers.engines.sql.pgwire.requests import (
     AwaitDrain,
@@ -44,7 +48,8 @@ from workers.engines.sql.pgwire.requests import (
     Unlock,
 )
 from workers.engines.sql.pgwire.wire import error
-from workers.engines.sql.wire import Disconnect
+from workers.engines.sql.txn.marks import UNKNOWN
+from workers.engines.sql.wire import Disconnect, DrainSessions
 from workers.tasks import Tasks
 
 INPUT_BYTES_MAX = 1 << 20  # reading pauses above this much unparsed input
@@ -55,6 +60,8 @@ ENDING = SqlError("57P01", "the node is shutting down: reconnect in a moment")
 KILLED = SqlError("57P01", "terminating connection due to administrator command")
 REVOKED = SqlError("28000", "terminating connection because its certificate was revoked")
 LOCK_LOST = SqlError(*ADVISORY_LOST)
+CHECKED_S = 0.25  # how long a drain keeps a connection that a pool has just checked
+DELIVERY_LOOK_S = 0.01
 REVOCATIONS_S = 0.5  # the interval between checks for revoked certificates
 
 Enter = Callable[[str, str, "str | None", str, bool], Awaitable["Dispatcher | None"]]
@@ -84,6 +91,8 @@ class Server:
         self._connections_max = connections_max
         self.activity = ActivityMeter()
         self.clients: dict[bytes, Client] = {}
+        # By task, from the login until the locks are released, which may be after the connection has closed.
+        self.sessions: dict[asyncio.Task[None], Client] = {}
         self._counts, self.route_cancel = counts, route_cancel
         self._balancer: Balancer | None = None
         self._tasks = Tasks()
@@ -137,12 +146,16 @@ class Server:
             for client in [one for one in self.clients.values() if one.certificate and revoked(one.certificate)]:
                 client.terminate(REVOKED)
 
+    async def drain(self, order: DrainSessions) -> None:
+        """Ends the present sessions. The port stays open for cancel requests, and `enter` decides on new logins."""
+        await drain_sessions(dict(self.sessions), order)
+
     def stop(self) -> None:
         """Stops listening, and closes all connections with a shutdown error."""
         if self._balancer is not None:
             self._balancer.close()
         for client in list(self.clients.values()):
-            client.terminate(ENDING)
+            client.abandon(ENDING)
 
 
 class Client(asyncio.Protocol):
@@ -160,12 +173,19 @@ class Client(asyncio.Protocol):
         self._paused = self._gone = False
         self._user: str | None = None  # set when a login begins, since the user may be deleted during it
         self._opened_s = time.monotonic()
+        self._idle_since_s = 0.0
+        self._request: Request | None = None  # what the task is doing
+        self._farewell: SqlError | None = None  # set when the session has to end
+        self._is_overdue = False  # its transaction may not go on
+        self._discards_input = False
+        self._is_still_sending = False  # input was discarded since the last look
         self.certificate: x509.Certificate | None = None
 
     # ---- what the loop calls ----
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self._tcp_transport = self._transport  # TLS replaces the other
         self._transport.set_write_buffer_limits(high=UNREAD_BYTES)
         if self._gone or transport.get_extra_info("peername") is None:  # it has ended while it was accepted
             transport.close()
@@ -179,7 +199,8 @@ class Client(asyncio.Protocol):
         self._task = asyncio.get_running_loop().create_task(self._serve_connection())
 
     def data_received(self, data: bytes) -> None:
-        if self._task is None:
+        if self._task is None or self._discards_input:
+            self._is_still_sending = True
             return
         self._protocol.feed_bytes(data)
         self._end_wait_for_input()
@@ -228,6 +249,42 @@ class Client(asyncio.Protocol):
         if self._dispatcher is not None:
             self._dispatcher.cancel()
 
+    # ---- the stages of a drain ----
+
+    def end_after_transaction(self, farewell: SqlError) -> None:
+        self._farewell = farewell
+        self._protocol.is_ending = True
+        self._protocol.honors_check = True
+        idle_s = self._loop.time() - self._idle_since_s if isinstance(self._request, AwaitInput) else 0
+        self._loop.call_later(max(0, CHECKED_S - idle_s), self._expire_check)
+        self._end_wait_for_input()
+
+    def _expire_check(self) -> None:
+        self._protocol.honors_check = False
+        self._end_wait_for_input()
+
+    def interrupt_transaction(self) -> None:
+        """Fails the running statement and all later ones. A commit that has begun goes on, and gets its reply."""
+        self._is_overdue = True
+        self._end_wait_for_input()
+        if not isinstance(self._request, Commit | CommitEarly | None):
+            self.cancel()
+
+    def abandon(self, farewell: SqlError) -> None:
+        """Closes the connection now. A client whose write may be stored is told so, lest it repeat the write."""
+        owes_replies = not isinstance(self._request, AwaitInput | Login | None)
+        self.terminate(SqlError(*UNKNOWN) if owes_replies else farewell)
+
+    async def _deliver_last_replies(self) -> None:
+        """Waits until the client's host has them. Input at a closed socket would reset it, and drop what is unsent."""
+        self._discards_input = True
+        self._is_still_sending = self._protocol.unparsed_bytes > 0
+        if not self._gone:
+            self._resume_reading()
+        while not self._gone and (self._is_still_sending or _has_undelivered_output(self._tcp_transport)):
+            self._is_still_sending = False
+            await asyncio.sleep(DELIVERY_LOOK_S)
+
     # ---- the protocol ----
 
     async def _serve_connection(self) -> None:
@@ -241,6 +298,7 @@ class Client(asyncio.Protocol):
             log.exception("a client of the SQL port met a fault", error=fault)
             self.terminate(SqlError("XX000", f"internal error: {type(fault).__name__}"))
         finally:
+            self._request = None
             self._transport.close()
             if self._dispatcher is not None:
                 await self._dispatcher.session.close()
@@ -251,17 +309,24 @@ class Client(asyncio.Protocol):
         said: Any = None
         with suppress(StopIteration):
             while True:
-                question = send(said)
+                self._request = send(said)
                 try:
                     if self._gone:
                         raise ClientGone
-                    send, said = talk.send, await self._start_request(question)
+                    if self._is_overdue and isinstance(self._request, AwaitInput | RunStatement | LoadRows):
+                        raise SqlError(*CANCELLED)
+                    send, said = talk.send, await self._start_request(self._request)
                 except SqlError as fault:
-                    send, said = talk.throw, fault
+                    send = talk.throw
+                    said = self._farewell if self._is_overdue and (fault.code, fault.message) == CANCELLED else fault
                     if self._dispatcher is not None:
                         peer = _format_address(self._transport.get_extra_info("peername"))
                         await self._dispatcher.session.note_failure(fault, f"addr={peer}")
+        self._request = None
         self._flush()
+        if self._farewell is not None:
+            await self._deliver_last_replies()
+            self.terminate(self._farewell)
 
     def _flush(self) -> None:
         if self._protocol.written and not self._gone:
@@ -298,6 +363,7 @@ class Client(asyncio.Protocol):
                 ):  # a client understands this error only after its startup message
                     raise SqlError(*FULL)
                 self._user = user
+                self._register_session()
                 self._dispatcher = await self._server.enter(user, database, password, self._address, self._local)
                 if self._dispatcher is None:
                     return None
@@ -308,6 +374,12 @@ class Client(asyncio.Protocol):
             case _:
                 return await self._call_session(question)
         return None
+
+    def _register_session(self) -> None:
+        assert self._task is not None, "the task itself calls this"
+        if self._task not in self._server.sessions:
+            self._server.sessions[self._task] = self
+            self._task.add_done_callback(self._server.sessions.pop)
 
     async def _call_timed(self, work: Awaitable[Any], text: str) -> Any:
         locks, application = self._require_dispatcher.session.locks, self._protocol.settings.application_name
@@ -323,12 +395,16 @@ class Client(asyncio.Protocol):
         dispatcher.session.check_result = asked.check_result
         return dispatcher.run_statement(asked.text, asked.parameters)
 
-    async def _await_input(self) -> None:
-        self._flush()
-        self._input = self._loop.create_future()
+    def _resume_reading(self) -> None:
         if self._paused:
             self._paused = False
             self._transport.resume_reading()
+
+    async def _await_input(self) -> None:
+        self._flush()
+        self._input = self._loop.create_future()
+        self._idle_since_s = self._loop.time()
+        self._resume_reading()
         limit_ms, fault = self._protocol.idle_limit
         timer = self._loop.call_later(limit_ms / 1000, self.terminate, fault) if limit_ms else None
         await self._input
@@ -378,6 +454,15 @@ class Client(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=UNREAD_BYTES)
         if shown := self._transport.get_extra_info("ssl_object").getpeercert(binary_form=True):
             self.certificate = x509.load_der_x509_certificate(shown)
+
+
+def _has_undelivered_output(transport: asyncio.Transport) -> bool:
+    if transport.is_closing():
+        return False
+    unacknowledged = bytearray(4)
+    with suppress(OSError):  # some sandboxes lack the request
+        fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.TIOCOUTQ, unacknowledged)
+    return transport.get_write_buffer_size() + int.from_bytes(unacknowledged, sys.byteorder) > 0
 
 
 def _format_address(address: tuple[str, int] | None) -> str:
