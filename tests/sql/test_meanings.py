@@ -47,6 +47,7 @@ def first_row(text: str, is_stored: bool = False) -> str:
         ("substring('a' FROM 'a(b)?'), regexp_split_to_array('a, b', ',? ?')", "None|{a,b}"),
         ("""'[{"b":1e2, "a":0}]'::json #> '{0}'""", '{"b":1e2, "a":0}'),
         ("""* FROM json_each('{"a": [1, 2]}')""", "a|[1, 2]"),
+        ("""string_agg(value::text, '') FROM json_each('{"a": 1 , "b": 2e999, "a": 3}')""", "12e9993"),
         (r"string_agg(x, ',') FROM unnest(ARRAY['\xff'::bytea, 'A']) x", r"\xff2c41"),
         ("'90'::interval minute, interval '1:02:03'::interval hour", "01:30:00|01:00:00"),
         ("(SELECT own FROM (SELECT 7 AS id) x, (SELECT id AS own) y) FROM t", "1"),

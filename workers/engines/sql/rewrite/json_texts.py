@@ -8,12 +8,16 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+import msgspec
 
 from workers.engines.sql.rewrite.json_values import array_index, require_type
 from workers.engines.sql.schema.column_types import json_value
 
 SEPARATORS = re.compile(r"[\s,:]*")
 DECODER = json.JSONDecoder(parse_int=str, parse_float=str)
+OBJECT_DECODER = msgspec.json.Decoder(dict[str, msgspec.Raw])  # several times as fast as _parts
 
 
 def _parts(text: str) -> Iterator[str]:
@@ -25,9 +29,13 @@ def _parts(text: str) -> Iterator[str]:
         yield inside[gap.end() : end]
 
 
-def _members(text: str) -> list[tuple[str | None, str]]:
-    """The keys and values of a valid object. As in duckdb's json_each, an array has positions and a scalar no key."""
-    match text.lstrip()[0]:
+def _members(text: str, kind: type = object) -> list[tuple[str | None, str]]:
+    """The keys and values of an object. As in duckdb's json_each, an array has positions and a scalar no key."""
+    with suppress(msgspec.DecodeError, RecursionError):
+        members = {key: str(part, "utf-8") for key, part in OBJECT_DECODER.decode(text).items()}
+        if text.count('"') == 2 * len(members) + "".join(members.values()).count('"'):  # no repeated key was dropped
+            return [*members.items()]
+    match _checked(text, kind)[0]:
         case "{":
             parts = [*_parts(text)]
             return [*zip(map(json.loads, parts[::2]), parts[1::2], strict=True)]
@@ -48,7 +56,7 @@ def _as_text(part: str | None) -> str | None:
 
 
 def _at_path(text: str, path: str) -> str | None:
-    part: str | None = _checked(text)
+    part: str | None = text.strip()
     for step in json.loads(path):
         if part is None or step is None:
             return None
@@ -60,10 +68,10 @@ def _at_path(text: str, path: str) -> str | None:
 OPERATIONS: dict[str, Callable[..., str | None]] = {
     "#>": _at_path,
     "#>>": lambda text, path: _as_text(_at_path(text, path)),
-    "keys": lambda text: json.dumps([key for key, _ in _members(_checked(text, dict))]),
-    "keys or positions": lambda text: json.dumps([key for key, _ in _members(_checked(text))]),
-    "members": lambda text: json.dumps([part for _, part in _members(_checked(text))]),
-    "members as text": lambda text: json.dumps([_as_text(part) for _, part in _members(_checked(text, dict))]),
+    "keys": lambda text: json.dumps([key for key, _ in _members(text, dict)]),
+    "keys or positions": lambda text: json.dumps([key for key, _ in _members(text)]),
+    "members": lambda text: json.dumps([part for _, part in _members(text)]),
+    "members as text": lambda text: json.dumps([_as_text(part) for _, part in _members(text, dict)]),
     "elements": lambda text: json.dumps([*_parts(_checked(text, list))]),
     "elements as text": lambda text: json.dumps([*map(_as_text, _parts(_checked(text, list)))]),
 }
