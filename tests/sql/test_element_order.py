@@ -29,6 +29,7 @@ def last_column(shards: Shards, text: str) -> list:
         ("array_agg(x::int) FROM t, json_array_elements_text(doc) x GROUP BY n ORDER BY n", ARRAYS),
         ("x::int FROM t, json_array_elements_text(left(doc, 999 + n)) x WHERE n = 1", ARRAYS[1]),
         ("array_agg(x::int) FROM t LEFT JOIN json_array_elements_text(doc) x ON true GROUP BY n ORDER BY n", ARRAYS),
+        ("* FROM t, generate_series(n, 1025) x WHERE n < 2 ORDER BY n", [*range(1026), *range(1, 1026)]),
         (f"lag(x) OVER (ORDER BY n) FROM t, unnest({ARRAY}) x", [None, *ELEMENTS[:-1]]),
         (f"to_json(e)::text FROM t, LATERAL (SELECT unnest({ARRAY}) AS x) e ORDER BY n LIMIT 1", ['{"x":1}']),
         (f"x FROM t, LATERAL (SELECT x FROM unnest({ARRAY}) x ORDER BY x) e WHERE n = 1", sorted(ARRAYS[1])),
@@ -47,8 +48,12 @@ def test_elements_come_in_their_order(shards: Shards, text: str, wanted: list) -
     [
         "n, x FROM t, json_array_elements(doc) x WHERE n > 0 AND x::text <> ''",
         f"sum(x) FROM (SELECT x FROM t LEFT JOIN unnest({ARRAY}) x ON true) s",
+        f"doc, x FROM t LEFT JOIN unnest({ARRAY}) x ON true",
+        "doc, x FROM t, generate_series(1, n) x",
+        f"doc, row_number() OVER () FROM t, unnest({ARRAY}) x",
         "n FROM t JOIN unnest(ARRAY[1, 2]) x ON x = n",
     ],
 )
 def test_no_needless_sort_is_added(shards: Shards, text: str) -> None:
-    assert "ORDER_BY" not in last_column(shards, f"EXPLAIN (FORMAT json) SELECT {text}")[0]
+    plan = last_column(shards, f"EXPLAIN (FORMAT json) SELECT {text}")[0]
+    assert "ORDER_BY" not in plan and '"WINDOW"' not in plan

@@ -1,6 +1,11 @@
 CREATE TABLE lists (id int PRIMARY KEY, a int[], doc jsonb, "Odd name" text); CREATE SEQUENCE tickets
 INSERT INTO lists VALUES (1, '{3,1,2}', '{"a": 3, "b": 1, "c": 2}', 'x'), (2, '{6,4,5}', '{"d": 1}', 'y'), (3, '{}', '{}', NULL), (4, '{3,1,2}', NULL, 'z')
 SELECT id, x FROM lists, unnest(a) x WHERE id = 1
+SELECT id, x, a[x] FROM lists, generate_series(nullif(id, 2), cardinality(a)) x ORDER BY id
+SELECT x, row_number() OVER () FROM lists, unnest(a) x WHERE id = 2 ORDER BY x
+SELECT id, ARRAY(SELECT x * row_number() OVER () FROM unnest(a) x) FROM lists ORDER BY id
+SELECT * FROM lists LEFT JOIN jsonb_each(doc) WITH ORDINALITY e ON true ORDER BY id
+SELECT id, x FROM lists LEFT JOIN unnest(a) x ON true WHERE x IS NULL OR x > 3 ORDER BY id
 SELECT -e.value::int AS e FROM lists LEFT JOIN LATERAL jsonb_each_text(doc) e ON true ORDER BY e
 SELECT id AS e, array_agg(e.key) FROM lists LEFT JOIN LATERAL jsonb_each(doc) e ON true GROUP BY 1 ORDER BY e
 SELECT DISTINCT ON (x) x FROM jsonb_array_elements('[10, 9, 9]') x ORDER BY x

@@ -127,7 +127,7 @@ class ElementOrder:
         is_seen = id(query) in self._observed or query["modifiers"] or calls_of(STATEFUL, query["select_list"])
         shows_order = is_seen and query[HAS_ELEMENTS] and not has_plain_distinct(query)
         is_mixed = has_elements and _may_mix_input(query)
-        sorted_calls = [call for call in calls if is_mixed or call["order_bys"]["orders"]]
+        sorted_calls = [call for call in calls if is_mixed or call.get("order_bys", {}).get("orders")]
         sorts_result = shows_order and (is_mixed or _may_mix_result(query))
         if len(sorted_calls) < len(calls) or (shows_order and not sorts_result):
             sources = from_clause_items(query["from_table"])

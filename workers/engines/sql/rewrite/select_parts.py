@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from workers.engines.sql.once import compute_once
 from workers.engines.sql.parse.postgres import walk_nodes
+from workers.engines.sql.parse.stored_expressions import VOLATILE
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     arguments_of,
@@ -43,6 +44,14 @@ def is_aggregate_call(node: Node) -> bool:
     return node["class"] == "FUNCTION" and called_name(node) in _aggregate_names()
 
 
+def is_volatile_call(node: Node) -> bool:
+    return "function_name" in node and any(word in called_name(node) for word in VOLATILE)
+
+
+def has_volatile_call(tree: Node | list[Node]) -> bool:
+    return any(map(is_volatile_call, walk_nodes(tree)))
+
+
 def own_expressions(parts: Iterable[Node | None]) -> Iterator[Node]:
     """All expressions in some clauses, except those inside subqueries."""
     return (node for node in walk_nodes([*parts], without="subquery") if "class" in node)
@@ -73,8 +82,13 @@ def has_plain_distinct(query: Node) -> bool:
 
 
 def has_subquery_or_window(query: Node) -> bool:
+    """Whether it has one for which duckdb joins or sorts its rows."""
     nodes = [*result_expressions(query), *own_expressions([query["where_clause"]])]
-    return any(node["class"] in ("SUBQUERY", "WINDOW") for node in nodes)
+    return any(node["class"] in ("SUBQUERY", "WINDOW") and not _is_streamed(node, query) for node in nodes)
+
+
+def _is_streamed(node: Node, query: Node) -> bool:
+    return called_name(node) == "row_number" and not (any(child_expressions(node)) or is_correlated(query))
 
 
 def is_correlated(tree: Node) -> bool:
