@@ -17,6 +17,7 @@ from workers.engines.sql.parse.syntax_tree import (
     is_constant,
 )
 from workers.engines.sql.rewrite.binder import Binder
+from workers.engines.sql.rewrite.select_parts import has_volatile_call
 from workers.engines.sql.rewrite.sql_type import (
     SqlType,
 )
@@ -60,7 +61,8 @@ def expand(template: str, arguments: Sequence[Node], call: Node | None = None) -
     """Fills in an implementation. A lambda binds the arguments if one of them may not be repeated."""
     values, words = dict(zip(ARGUMENT_NAMES, arguments, strict=False)), re.findall(r"\w+", template)
     repeated = [one for name, one in values.items() if words.count(name) + words.count("native") > 1]
-    binds = any(map(_must_run_once, repeated))
+    in_lambda = [values[word] for word in re.findall(r"\w+", template.partition("lambda")[2]) if word in values]
+    binds = any(map(_must_run_once, repeated)) or has_volatile_call(in_lambda)
     bound = {name: one for name, one in values.items() if binds and not is_constant(one)}
     values |= {name: fill_template(f"given['{name}']") for name in bound}
     native = (call or {}) | {"arguments": function_call_node("", *values.values())["arguments"]}

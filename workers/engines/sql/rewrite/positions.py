@@ -9,7 +9,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Mapping, Sequence
 
-from workers.engines.sql.parse.stored_expressions import VOLATILE
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     arguments_of,
@@ -24,7 +23,15 @@ from workers.engines.sql.parse.syntax_tree import (
     subquery_node,
 )
 from workers.engines.sql.rewrite.binder import BOUND, IS_STORED, RELATION, Binder
-from workers.engines.sql.rewrite.select_parts import SET_CALLS, called_name, calls_of, result_expressions, source_name
+from workers.engines.sql.rewrite.select_parts import (
+    SET_CALLS,
+    called_name,
+    calls_of,
+    has_volatile_call,
+    result_expressions,
+    result_values,
+    source_name,
+)
 
 
 def ascending(value: Node) -> Node:
@@ -35,8 +42,7 @@ def set_ordinals(query: Node) -> list[Node]:
     """The sort key for the elements of the sets in a select list, unless they cannot be computed twice."""
     calls = calls_of(SET_CALLS, query["select_list"])
     arrays = [array for call in calls for array in arguments_of(call)[:1]]
-    is_volatile = any(word in called_name(node) for node in find_expressions(arrays) for word in VOLATILE)
-    if not arrays or is_volatile:
+    if not arrays or has_volatile_call(arrays):
         return []
     return [ascending(ordinals_of(arrays))]
 
@@ -85,10 +91,17 @@ class Positions:
     def of_subquery(self, source: Node, query: Node, inner_orders: list[Node]) -> list[Node]:
         """Passes on the sort keys that the subquery has for its own rows."""
         orders = list[Node]()
+        inner = source["subquery"]["node"]
+        columns = zip(result_values(inner), source.get(BOUND, ()), strict=False)
+        volatile_names = {id(value): name for value, (name, _) in columns if has_volatile_call(value)}
         for order in inner_orders:
-            name = next(self._names)
-            source["subquery"]["node"]["select_list"].append(order["expression"] | {"alias": name})
-            orders.append(order | {"expression": self._hide(name, source, query)})
+            if name := volatile_names.get(id(order["expression"])):  # a copy would have other values
+                key = column_ref_node(*filter(None, [source_name(source)]), name)
+            else:
+                name = next(self._names)
+                inner["select_list"].append(order["expression"] | {"alias": name})
+                key = self._hide(name, source, query)
+            orders.append(order | {"expression": key})
         return orders
 
     def by_counting(self, source: Node, query: Node) -> list[Node]:

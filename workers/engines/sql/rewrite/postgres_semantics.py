@@ -65,6 +65,7 @@ from workers.engines.sql.rewrite.ordering import (
     sort_key,
 )
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
+from workers.engines.sql.rewrite.select_parts import is_volatile_call
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
     BOOLEAN,
@@ -79,6 +80,7 @@ from workers.engines.sql.rewrite.sql_type import (
     SqlType,
 )
 from workers.engines.sql.rewrite.using_joins import expand_stars
+from workers.engines.sql.rewrite.volatile_calls import CALL_SITE, merge_copied_calls
 from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.values.types import type_named
 
@@ -120,6 +122,7 @@ class Rewriter:
         self._now = now
         self._root: Node | None = None
         self._reads_catalog = False
+        self._has_volatile_calls = False
 
     def bind_statement(self, query: Node) -> Columns:
         """Binds the outermost query. Its client gets rows as their text."""
@@ -130,6 +133,8 @@ class Rewriter:
             for one in kinds
         ]
         _cast_columns(query, families, self.calls.convert)
+        if self._has_volatile_calls:
+            merge_copied_calls(query)
         if not self._reads_catalog:
             for select in [node for node in walk_nodes(query) if node.get("type") == "SELECT_NODE"]:
                 unjoin_arrays(select)
@@ -253,7 +258,7 @@ class Rewriter:
                 self._bind_parts(call := source["function"], scope)
                 if (name := call["function_name"].lower()) == "generate_series":
                     self.calls.rewrite_call(call, name, arguments_of(call))
-                if rows := table_functions.as_subquery(source):
+                if rows := table_functions.as_subquery(source, self._binder):
                     source["alias"] = source["alias"] or name
                     replace_node(source, rows)
                     columns = self._binder.selected_columns(rows["subquery"]["node"]["select_list"], ())
@@ -310,8 +315,10 @@ class Rewriter:
         elif node["class"] == "COLUMN_REF":
             replace_node(node, self._bind_name(node, scope))
         else:
+            mark = {CALL_SITE: node["query_location"]} if is_volatile_call(node) else {}
+            self._has_volatile_calls |= bool(mark)
             self._bind_parts(node, scope)
-            replace_node(node, self._rewrite(node))
+            replace_node(node, self._rewrite(node) | mark)
 
     def _bind_name(self, node: Node, scope: Scope) -> Node:
         row, name = self._binder.bind_name(node, scope), fold_case(".".join(node["column_names"]))

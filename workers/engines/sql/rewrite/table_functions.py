@@ -12,6 +12,7 @@ from workers.engines.sql.parse.syntax_tree import (
     arguments_of,
     build_select,
     child_expressions,
+    column_ref_node,
     fill_template,
     find_expressions,
     fold_case,
@@ -20,20 +21,32 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
     subquery_node,
 )
+from workers.engines.sql.rewrite.binder import BOUND, Binder
 from workers.engines.sql.rewrite.grouping import from_clause_items
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
 from workers.engines.sql.rewrite.positions import ordinals_of
-from workers.engines.sql.rewrite.select_parts import called_name
+from workers.engines.sql.rewrite.select_parts import called_name, has_volatile_call
 
 FURTHER_COLUMNS = {"type", "atom", "id", "parent", "fullkey", "path", "rowid"}  # of duckdb's json_each
 
 
-def as_subquery(source: Node) -> Node | None:
+def _has_several_arrays(call: Node) -> bool:
+    return called_name(call) == "unnest" and len(call["arguments"]) > 1
+
+
+def as_subquery(source: Node, binder: Binder) -> Node | None:
     """Rewrites a JSON table function, or `unnest` of several arrays, as a subquery. Shorter arrays are padded with
     NULL."""
     call = source["function"]
     name, arguments = call["function_name"].lower(), arguments_of(call)
-    if name == "unnest" and len(arguments) > 1:
+    argument_row = None
+    if has_volatile_call(arguments):  # each column must see the same values
+        names = [f"argument {place}" for place in range(len(arguments))]
+        argument_row = subquery_node(build_select(arguments), names)
+        kinds = map(binder.type_of, arguments)
+        arguments = [column_ref_node(column) | {BOUND: kind} for column, kind in zip(names, kinds, strict=True)]
+        call = function_call_node(name, *arguments)
+    if _has_several_arrays(call):
         picked, arrays = [function_call_node("unnest", one) | {"alias": name} for one in arguments], arguments
     elif picked := [one | {"alias": one["alias"] or name} for one in set_returning_function_columns(call)]:
         arrays = [picked[0]["child"]["arguments"][0]["expression"]]
@@ -41,7 +54,7 @@ def as_subquery(source: Node) -> Node | None:
         return None
     if source.get("with_ordinality") == "WITH_ORDINALITY":
         picked.append(ordinals_of(arrays) | {"alias": "ordinality"})
-    return subquery_node(build_select(picked), source["column_name_alias"])
+    return subquery_node(build_select(picked, argument_row), source["column_name_alias"])
 
 
 def keep_duckdb_json_each(query: Node, table_columns: Iterable[Iterable[str]]) -> None:
@@ -64,7 +77,10 @@ def resolve_aliases(query: Node, result_names: list[str]) -> None:
             continue
         name, columns = source["function"]["function_name"].lower(), set_returning_function_columns(source["function"])
         if len(columns) == 1 or name in ("unnest", "generate_series"):
-            if not as_subquery(source) and source.get("with_ordinality") != "WITH_ORDINALITY":
+            if (
+                not (columns or _has_several_arrays(source["function"]))
+                and source.get("with_ordinality") != "WITH_ORDINALITY"
+            ):
                 name = alias  # as duckdb tells the binder
             own = {id(one) for one in find_expressions(source)}
             for item, result_name in zip(query["select_list"], result_names, strict=True):
