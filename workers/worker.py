@@ -252,6 +252,7 @@ class Worker:
             tell_control=self.access.send_to_control,
             again=self.schedule_turn,
         )
+        self.sessions.sql.gate.is_cut_off = lambda: self.link.is_cut_off
         self.control = ControlMessageHandler(
             link=self.link,
             documents=self.documents,
@@ -324,7 +325,6 @@ class Worker:
             client_files=self.engine.config.connections_max,
             access=self.access,
             shm=self.shm,
-            page=self.page,
             link=self.link,
             control=self.control,
             sessions=self.sessions,
@@ -528,6 +528,7 @@ class Worker:
             self.log.tick()
         self.events.write_suppressed_counts()
         self.statistics.publish()
+        self.sessions.sql.gate.update()
         self.link.log_clock_offset()
         self.link.report_load_if_alone()
 

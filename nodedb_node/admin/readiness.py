@@ -40,6 +40,8 @@ def run_readiness_checks(facts: NodeFacts) -> tuple[ReadinessCheck, ...]:
         )
     ]
     checks += [_check_worker_state(worker) for worker in facts.workers]
+    if any(worker.counters.values["sql_port_opening"] for worker in facts.workers):
+        checks.append(ReadinessCheck("sql", ok=False, detail="the PostgreSQL port is not open yet: wait a moment"))
     checks += [
         _check_each_ready_worker("loop", facts, _describe_event_loop_problem),
         _check_each_ready_worker("wal", facts, _describe_wal_problem),

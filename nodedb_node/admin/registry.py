@@ -437,9 +437,17 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
 """One metric for each field of a worker's counter block, except those in PROCESS_WORDS."""
 
 PROCESS_WORDS = frozenset(
-    {"started_ms", "heartbeat_us", "client_room", "cpu_lag_ends_ms", "node_is_stopping", "stop_barrier"}
+    {
+        "started_ms",
+        "heartbeat_us",
+        "client_room",
+        "cpu_lag_ends_ms",
+        "node_is_stopping",
+        "stop_barrier",
+        "sql_port_opening",
+    }
 )
-"""The fields of the counter block that are exposed through PROCESS_METRICS, or that only other workers read."""
+"""The fields of the counter block that are exposed through PROCESS_METRICS, or that only other processes read."""
 
 
 def _define_process_metric(name: str, kind: MetricType, source: str, unit: str, text: str) -> MetricDefinition:

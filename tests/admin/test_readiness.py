@@ -28,6 +28,7 @@ FAILURES = [
     ),
     ("store", with_worker(0, counters=block({"store_stalled_s": 61})), "none was written for 61 s"),
     ("disk", node(disk=DiskUsage(1 << 40, 127 * MIB)), "127 MiB free below /data, the floor is 128 MiB"),
+    ("sql", with_worker(0, counters=block({"sql_port_opening": 1})), "PostgreSQL port is not open yet"),
     ("disk", node(disk=None), "the file system of /data does not answer"),
 ]
 

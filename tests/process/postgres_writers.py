@@ -15,6 +15,14 @@ def open_session(port: int, sslmode: str = "disable") -> psycopg.Connection:
     return again(lambda: psycopg.connect(host="127.0.0.1", port=port, user="default", sslmode=sslmode, autocommit=True))
 
 
+def login_error(port: int) -> str:
+    try:
+        psycopg.connect(host="127.0.0.1", port=port, user="default").close()
+    except psycopg.OperationalError as error:
+        return str(error)
+    return ""
+
+
 def insert_alone(session, row):
     session.execute(INSERT, row)
 

@@ -6,13 +6,12 @@ import os
 import random
 import signal
 
-import psycopg
 import pytest
 
 from tests.process.cluster import three_nodes
 from tests.process.node import PATIENT, REPLY_S, Node, wait_for
 from tests.process.pem import Authority
-from tests.process.postgres_writers import open_session, postgres_writers
+from tests.process.postgres_writers import login_error, open_session, postgres_writers
 from tests.process.test_client_tls import TlsConnection, context, settings, tls_ports
 from tests.process.writers import KINDS, Writer, create_table, writing
 from tests.seeds import run_seed
@@ -52,14 +51,6 @@ def wait_for_clean_exit(node):
 def differences(writers, port):
     with Connection(port, REPLY_S) as link:
         return [line for writer in writers for line in writer.differences(link)]
-
-
-def login_error(port):
-    try:
-        psycopg.connect(host="127.0.0.1", port=port, user="default").close()
-    except psycopg.OperationalError as error:
-        return str(error)
-    return ""
 
 
 def remaining_replies(link):

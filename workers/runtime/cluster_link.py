@@ -29,6 +29,7 @@ from nodedb_node.rpc import hashes
 from nodedb_node.rpc.reports import GroupState
 from nodedb_node.transport.nodelane import ProcessTransport
 from workers.frontend.sessions import CommandDispatcher
+from workers.sentinel import discovery
 from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.eviction import Eviction
 from workers.shard.load_sampler import LoadSampler
@@ -73,6 +74,17 @@ class ClusterLink:
         """Whether the node is much slower than its peers (workers/shard/health_monitor.py)."""
         verdict = self.shm.metrics(1)
         return bool(verdict.slow_disk or verdict.slow_links)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the node has lost its cluster's majority, so that clients would do better at another node."""
+        if self.members is None:
+            return False
+        others = {node.number for node in self.boot().others}
+        unreachable = self.members.unreachable_nodes(discovery.CUT_OFF_MS * 1000) & others
+        return bool(unreachable) and discovery.is_cut_off(
+            1 + len(others), unreachable, self.sessions.host.page.routes()
+        )
 
     def open(self) -> None:
         if self.lane is not None:

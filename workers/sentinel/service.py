@@ -21,7 +21,6 @@ from nodedb_node.host.boot import BootParams
 from nodedb_node.host.ports import enable_tcp_keepalive, open_listening_socket
 from nodedb_node.membership.cluster import DesiredNodeState, Node
 from nodedb_node.native import shm
-from nodedb_node.native.page import RoutingTableReader
 from nodedb_node.native.shm import SharedMemory
 from nodedb_node.rpc.messages import Type
 from workers import resp
@@ -31,7 +30,7 @@ from workers.frontend.sessions import CommandDispatcher
 from workers.runtime.cluster_link import ClusterLink
 from workers.runtime.control_mail import ControlMessageHandler
 from workers.sentinel import discovery
-from workers.sentinel.discovery import CUT_OFF_MS, Announcer, NodeCondition, Offer, TopologyView
+from workers.sentinel.discovery import Announcer, NodeCondition, Offer, TopologyView
 from workers.sentinel.server import Server
 from workers.tasks import Tasks
 
@@ -57,7 +56,6 @@ class Sentinel:
     client_files: int  # the descriptors that the worker reserves for its other clients
     access: AccessControl
     shm: SharedMemory
-    page: RoutingTableReader
     link: ClusterLink
     control: ControlMessageHandler
     sessions: CommandDispatcher
@@ -126,10 +124,8 @@ class Sentinel:
             return NodeCondition.STARTING
         if self._stopping:
             return NodeCondition.STOPPING
-        if self.link.members is not None:
-            unreachable = self.link.members.unreachable_nodes(CUT_OFF_MS * 1000) & {node.number for node in boot.others}
-            if discovery.is_cut_off(1 + len(boot.others), unreachable, self.page.routes()):
-                return NodeCondition.CUT_OFF
+        if self.link.is_cut_off:
+            return NodeCondition.CUT_OFF
         if not self._workers_seen_us or now - self._workers_seen_us > WORKER_DOWN_US:
             return NodeCondition.WORKER_DOWN
         if self.link.is_slow:

@@ -162,11 +162,16 @@ class Sidecar(Generic[D]):
         """Whether the indexes or tables can answer."""
         if not self.active:
             return EngineState.WARM
-        if self._why or self._failures >= FAILURES_MAX:
+        if self.has_failed:
             return EngineState.FAILED
         if self._rebuilding or (self._watchdog is not None and self._watchdog.is_silent):
             return EngineState.COLD
         return EngineState.FILLING if self._feed.unscanned_vshards() else EngineState.WARM
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the process cannot start, or keeps ending."""
+        return bool(self._why) or self._failures >= FAILURES_MAX
 
     @property
     def is_stalled(self) -> bool:

@@ -57,6 +57,7 @@ from workers.engines.sql.wire import (
     OpenTables,
     PeerRequest,
     PortConfig,
+    PortOpened,
     ReclaimLocks,
     Reload,
     RunCommand,
@@ -230,4 +231,6 @@ async def serve(fd: int, begin: Begin) -> None:
     async with serve_port(process, process.link, port) as process.port:
         if port.is_restart:
             process.locks.register()
+        with suppress(Refused):  # the worker has ended
+            await process.link.call(PortOpened(), None)
         await process.ended.wait()

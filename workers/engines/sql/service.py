@@ -59,6 +59,7 @@ from workers.engines.sql.wire import (
     PeerRequest,
     PortActivity,
     PortConfig,
+    PortOpened,
     Redefine,
     Reload,
     RestoreTables,
@@ -324,6 +325,8 @@ class SqlService:
                 return self._interrupt_clients(key[0] % self._host.boot.workers, wanted)
             case GetPortConfig():
                 return self._port_config()
+            case PortOpened():
+                return self.gate.set_opening(False)
             case Authenticate() as client:
                 return self._authenticate(client)
 
@@ -337,6 +340,7 @@ class SqlService:
         if why := missing_package_error(always=SQL):
             log.error("PostgreSQL's clients are not served", reason=why.removeprefix("ERR "))
         else:
+            self.gate.set_opening(True)
             self.sidecar.spawn(self.sidecar.ensure_started())
             if boot.cluster is not None or may_locks_outlive_table(boot):
                 self.locks.server.start()

@@ -271,6 +271,10 @@ class PortConfig(Struct, frozen=True):
     is_restart: bool  # an earlier process of this worker may have left locks
 
 
+class PortOpened(Struct, frozen=True, tag="listening"):
+    """Report that the process listens on the PostgreSQL port. Reply: null."""
+
+
 class Authenticate(Struct, frozen=True, tag="enter"):
     """Authenticate a client. Reply: AuthResult."""
 
@@ -307,6 +311,7 @@ ToWorker = (
     | Series
     | CancelStatement
     | GetPortConfig
+    | PortOpened
     | Authenticate
 )
 
