@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import select
 import socket
 import ssl
 import time
@@ -44,6 +45,11 @@ class ErrorReply:
         return self.line[1:].decode(errors="replace")
 
     @property
+    def kind(self) -> str:
+        """The first word, such as TRYAGAIN."""
+        return str(self).partition(" ")[0]
+
+    @property
     def not_applied(self) -> bool:
         """Whether the command had no effect, and may succeed in a moment."""
         return str(self).startswith(NOT_APPLIED)
@@ -81,6 +87,10 @@ class ReplyParser:
                 self._replies.append(reply)
         except hiredis.ProtocolError:
             raise ConnectionError("the server does not speak the Redis protocol") from None
+
+    @property
+    def has_replies(self) -> bool:
+        return bool(self._replies)
 
     def take(self, count: int) -> list[Any] | None:
         """Removes and returns the first `count` replies, or returns None if some have not arrived."""
@@ -127,6 +137,7 @@ class Connection:
     @classmethod
     def to(cls, host: str, port: int, tls: ssl.SSLContext | None = None, timeout_s: float = PATIENCE_S) -> Connection:
         plain = socket.create_connection((host, port), timeout=timeout_s)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return cls(tls.wrap_socket(plain, server_hostname=host) if tls else plain, timeout_s=timeout_s)
 
     def __enter__(self) -> Self:
@@ -154,23 +165,35 @@ class Connection:
 
     def replies(self, commands: bytes, count: int) -> list[Any]:
         """Sends `count` encoded commands, and returns their decoded replies."""
-        self._send(commands)
-        return self._receive(count)
+        self.send(commands)
+        return self.receive(count)
 
     def call_without_timeout(self, *arguments: bytes) -> Any:
         """Returns one reply as `values` does. Only the node's own deadline limits the wait for it."""
-        self._send(command(*arguments))
+        self.send(command(*arguments))
         self._socket.settimeout(None)
-        (reply,) = self._receive(1)
+        (reply,) = self.receive(1)
         self._socket.settimeout(self._timeout_s)
         return reply
 
-    def _send(self, data: bytes) -> None:
+    def set_timeout(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._socket.settimeout(timeout_s)
+
+    def has_input(self) -> bool:
+        """Whether at least the beginning of a reply has arrived."""
+        if self._parser.has_replies:
+            return True
+        poller = select.poll()
+        poller.register(self._socket, select.POLLIN)
+        return bool(poller.poll(0))
+
+    def send(self, data: bytes) -> None:
         view, at = memoryview(data), 0
         while at < len(view):
             at += self._socket.send(view[at : at + SEND_BYTES])
 
-    def _receive(self, count: int) -> list[Any]:
+    def receive(self, count: int) -> list[Any]:
         while (replies := self._parser.take(count)) is None:
             if not (data := self._socket.recv(RECEIVE_BYTES)):
                 raise ConnectionResetError("the node closed the connection")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import io
 import os
+import secrets
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from importlib.resources import files
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,8 @@ from msgspec import Struct
 
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.loadtest import compare, mixes, text
+from nodedb_node.loadtest.check.clients import CheckPlan
+from nodedb_node.loadtest.check.run import run_check
 from nodedb_node.loadtest.latency import decode_histogram
 from nodedb_node.loadtest.report import render_page
 from nodedb_node.loadtest.result import Result, decode
@@ -25,6 +28,7 @@ from nodedb_node.native.load import ORDERS
 
 ORDER_NAMES = [name for name in ORDERS if name != "sequential"]
 OUTPUT = click.Path(path_type=Path, dir_okay=False)
+CHECK_GAP_S = 0.004  # about as long as a commit, so commands arrive while earlier ones are in every stage
 Command = Callable[..., Any]
 
 
@@ -115,7 +119,6 @@ load_options = combine_click_options(
     click.option("--keep", is_flag=True, help="Do not delete the keys afterwards."),
 )
 connection_options = combine_click_options(
-    click.option("--cluster", is_flag=True, help="Send each command to the owner of its key."),
     click.option("-u", "--user", default="", help="User name. The password is read from $REDISCLI_AUTH."),
     click.option("--tls", is_flag=True),
     click.option("--cacert", "ca", metavar="FILE", default="", help="CA to trust (default: the system's)."),
@@ -142,6 +145,7 @@ class OutputPaths(Struct, frozen=True):
 @click.argument("address", metavar="[HOST:]PORT", default="127.0.0.1:6379")
 @workload_options
 @load_options
+@click.option("--cluster", is_flag=True, help="Send each command to the owner of its key.")
 @connection_options
 @output_options
 def run_load_test(
@@ -150,10 +154,7 @@ def run_load_test(
     """Put load on the server at PORT and report the results.
 
     Its keys have their own prefix and are deleted afterwards. Exits with 1 if acknowledged writes are missing."""
-    host, port = parse_address(address)
-    entry = {name: given.pop(name) for name in ("user", "tls", "ca", "cert", "key")}
-    verify, password = not given.pop("insecure"), os.environ.get("REDISCLI_AUTH", "")
-    door = Door(host=host, port=port, password=password, verify=verify, **entry)
+    (door,) = take_doors([address], given)
     rates = parse_rates(given.pop("rates"))
     result = run(Plan(door=door, rates=rates, **{k: v for k, v in given.items() if v is not None}), show_progress)
     if sys.stderr.isatty():
@@ -162,6 +163,30 @@ def run_load_test(
         click.echo(line)
     save_result(result, OutputPaths(json_path, report_path, hgrm_path))
     return 1 if result.verified and result.verified.wrong else ExitCode.OK.value
+
+
+@cli.command("check")
+@click.argument("addresses", metavar="[HOST:]PORT...", nargs=-1, required=True)
+@click.option("-s", "--seconds", type=click.FloatRange(0.1, 86_400), default=60.0, show_default=True)
+@click.option("--pipelines", type=click.IntRange(1, 64), default=4, show_default=True, help="Pipelines at each node.")
+@click.option("--seed", type=click.IntRange(1), help="Random seed, to repeat the same slots and kinds of commands.")
+@click.option("--keep", is_flag=True, help="Do not delete the keys afterwards.")
+@connection_options
+def check_cluster(
+    addresses: tuple[str, ...], seconds: float, pipelines: int, seed: int | None, keep: bool, **given: Any
+) -> int:
+    """Look for lost, doubled and reordered commands while nodes fail.
+
+    Name the nodes of one cluster, and cause the failures yourself. The keys have their own prefix and are deleted
+    afterwards. Exits with 1 on a violation."""
+    plan = CheckPlan(
+        doors=take_doors(addresses, given),
+        prefix=f"loadtest:{secrets.token_hex(4)}:",
+        seed=seed or 1 + secrets.randbelow(1_000_000),
+        pipelines=pipelines,
+        gap_s=CHECK_GAP_S,
+    )
+    return ExitCode.OK.value if run_check(plan, seconds, keep) else 1
 
 
 @cli.command("report")
@@ -214,6 +239,14 @@ def write_file(path: Path, data: bytes) -> None:
         raise StartError(ExitCode.CANT_CREATE, f"{path} cannot be written: {error.strerror}") from error
 
 
+def take_doors(addresses: Sequence[str], given: dict[str, Any]) -> list[Door]:
+    """Removes the connection options from `given`, and applies them to each address."""
+    options = {name: given.pop(name) for name in ("user", "tls", "ca", "cert", "key")}
+    options["verify"] = not given.pop("insecure")
+    options["password"] = os.environ.get("REDISCLI_AUTH", "")
+    return [Door(host=host, port=port, **options) for host, port in map(parse_address, addresses)]
+
+
 def parse_address(address: str) -> tuple[str, int]:
     """Parses HOST:PORT, [V6]:PORT, :PORT or PORT."""
     host, _, port = address.rpartition(":")
@@ -242,7 +275,8 @@ def main() -> int:
         click.echo(error.ctx.get_help() if error.ctx else str(error))
         return ExitCode.USAGE.value
     except click.UsageError as error:
-        click.echo(f"nodedb-bench: {error.format_message()} (see nodedb-bench run --help)", err=True)
+        command = error.ctx.command_path if error.ctx else "nodedb-bench"
+        click.echo(f"nodedb-bench: {error.format_message()} (see {command} --help)", err=True)
         return ExitCode.USAGE.value
     except click.Abort:
         return 130

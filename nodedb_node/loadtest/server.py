@@ -30,6 +30,10 @@ class Door(Struct, frozen=True, kw_only=True):
     key: str = ""
     verify: bool = True
 
+    @property
+    def address(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
     def open(self) -> Connection:
         """Returns an authenticated connection. Raises LoadError."""
         try:

@@ -11,7 +11,7 @@ from redis.crc import key_slot
 
 from tests.process.node import PATIENT, Node, wait_for
 from tests.seeds import SEED
-from tools.drilling.streaming import StreamingClients
+from tools.drilling.bench_check import BenchCheck
 from tools.support.raw import RawConnection, encode
 
 pytestmark = pytest.mark.process
@@ -204,13 +204,13 @@ def test_only_strict_order_ends_a_pipeline_at_a_lost_write(node, link, stopped_w
 
 
 def test_streamed_commands_keep_their_order(node, link):
-    anchors = [key_at(0, "a"), key_at(0, "b"), key_at(1, "c")]
-    clients = StreamingClients([node.port], anchors, 8, SEED, gap_s=0.001)
+    clients = BenchCheck([node.port], SEED, pipelines=8, gap_s=0.001)
     clients.start()
     try:
         for replies in range(1000, 20_000, 1000):
             wait_for(lambda wanted=replies: clients.strange or clients.done.total() > wanted, "more replies")
     finally:
         clients.stop()
+    clients.check_all()
     assert not clients.strange
-    assert set(clients.done) == {"streamed commands"}
+    assert not any(session.errors for session in clients.sessions)

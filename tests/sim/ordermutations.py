@@ -1,4 +1,4 @@
-"""Faults in the order of one connection's commands, which the streaming clients must find (pipelines.py)."""
+"""Faults in the order of one connection's commands, which the streaming clients must find (pipeline_clients.py)."""
 
 from tests.sim.mutation import Mutation
 

@@ -1,17 +1,26 @@
-"""Simulated clients that go on sending while replies are outstanding, as ioredis and Lettuce do (pipelines.py)."""
+"""Simulated clients that go on sending while replies are outstanding, as ioredis and Lettuce do."""
 
 import itertools
 from collections import Counter
 from typing import Any
 
+from nodedb_node import client as node_client
+from nodedb_node.loadtest.check.outcomes import UnexpectedError, Violation, reject_unexpected_error
+from nodedb_node.loadtest.check.pipelines import Pipeline, draw_mix
 from tests.sim.checkers import require
-from tests.sim.pipelines import Pipeline, draw_mix
+from tests.sim.programs import beside
 from tests.sim.sessions import Link
 from tools.support.wire import ErrorReply, encode
 
 GAPS_US = (2_000, 10_000, 40_000, 200_000)
 BURSTS = (1, 1, 3, 12)
 DEPTHS = (3, 10, 60)
+
+
+def with_client_errors(reply: Any) -> Any:
+    if isinstance(reply, list):
+        return [*map(with_client_errors, reply)]
+    return node_client.ErrorReply(f"-{reply}".encode()) if isinstance(reply, ErrorReply) else reply
 
 
 class PipelineClients:
@@ -21,7 +30,7 @@ class PipelineClients:
 
     def __init__(self, cluster: Any, anchors: list[str]) -> None:
         self.cluster = cluster
-        self.mix = draw_mix(cluster.world.rng, anchors)
+        self.mix = draw_mix(cluster.world.rng, [beside(anchor, "stream") for anchor in anchors])
         self.counters = Counter[str]()
         self.connection_numbers = itertools.count()
         self.histories: dict[str, list[Any]] = {"replies": []}
@@ -85,13 +94,20 @@ class PipelineClient:
         self.link.fill()
         while replies := self.link.take(1):
             (reply,) = replies
-            self.pipeline.check(reply)
+            self._check(with_client_errors(reply))
             if not isinstance(reply, ErrorReply):
                 self.workload.histories["replies"].append(reply)
                 continue
             self.world.fault(f"reply.{reply.kind}")
             if self.cluster.spec.transactions.knows_outcomes:
                 require(reply.kind != "UNKNOWN", "outcome", f"client {self.number} got {reply}")
+
+    def _check(self, reply: Any) -> None:
+        try:
+            reject_unexpected_error(reply)
+            self.pipeline.check(reply)
+        except (Violation, UnexpectedError) as error:
+            require(False, "order", str(error))
 
     def lose(self, link: Link) -> None:
         """The process that had this connection has ended."""

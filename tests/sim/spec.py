@@ -65,7 +65,7 @@ class TransactionShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Clients of the node's own engine, in place of those of a workload. Keys lie in all groups."""
 
     clients: int = 7
-    streaming_clients: int = 0  # further clients, which send without waiting for replies (pipelines.py)
+    streaming_clients: int = 0  # further clients, which send without waiting for replies (pipeline_clients.py)
     lists: int = 5
     registers: int = 3
     scripts: float = 0.2  # their share

@@ -46,7 +46,7 @@ streams, scan, and read from followers (tools/drilling/readers.py). The drill ch
 linearizable, transactions are strictly serializable, the accounts always have the same sum, searches are complete, SQL
 results equal DuckDB's, every key can be read at the end, and all replicas hold the same rows.
 Clients that repeat nothing must get no error from a fault of one other node (tools/drilling/bystanders.py).
-Clients that send without waiting for replies see their commands in order (tools/drilling/streaming.py).
+The clients of `nodedb-bench check` find no lost, doubled or reordered command.
 Pipelined transactions keep their order, and keys that one transaction gives the same lifetime expire together.
 In `mixed`, clients also write rows of one array, which must lose no cells and never show half an assignment.
 Others cache keys with CLIENT TRACKING (tools/drilling/trackers.py), move sums between the nodes of a graph
@@ -99,6 +99,7 @@ from tools.drilling import mirror as mirror_drill
 from tools.drilling import operators as operator_drill
 from tools.drilling import queues as queue_drill
 from tools.drilling.array_writers import ArrayWriters
+from tools.drilling.bench_check import BenchCheck
 from tools.drilling.bystanders import Bystanders, Fault
 from tools.drilling.exact_clients import GRAPH_WRITE, SQL_WRITE, hash_tag_in
 from tools.drilling.graphs import GraphClients
@@ -109,7 +110,6 @@ from tools.drilling.readers import ReadCheckClients
 from tools.drilling.recovery import Recovery
 from tools.drilling.searches import SearchClients
 from tools.drilling.sql_writers import SqlWriters
-from tools.drilling.streaming import StreamingClients
 from tools.drilling.trackers import TrackingClients
 from tools.drilling.transfers import Transfers
 from tools.support.cluster import (
@@ -139,8 +139,6 @@ FINDINGS_SHOWN = 3
 QUERIES_BETWEEN = 100
 ARRAY_WRITERS = TRACKERS = 2
 TRANSFERRING = SEARCHING = QUERYING = SQL_WRITERS = GRAPH_CLIENTS = 3  # the number of clients of each kind
-STREAMING_CLIENTS = 4
-STREAMING_GAP_S = 0.1
 CLONE_NEWNET = 0x40000000
 
 
@@ -569,10 +567,9 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     tags = [hash_tag_in(row.vshards[0]) for row in cluster.overview(1).groups]
     counters = [GRAPH_WRITE] * writes_graphs + [SQL_WRITE] * writes_sql(options)
     bystanders = Bystanders(dict(zip(cluster.numbers, shared, strict=True)), tags, counters)
-    anchors = [tag.decode() for tag in tags[::3]]
-    streaming = StreamingClients(shared, anchors, STREAMING_CLIENTS, seed, STREAMING_GAP_S)
+    bench_check = BenchCheck(shared, seed)
     engines = searches, queries, arrays, graphs, sql_writers, metrics
-    everyone = clients, bystanders, transfers, readers, trackers, streaming, *engines
+    everyone = clients, bystanders, transfers, readers, trackers, bench_check, *engines
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
@@ -589,13 +586,13 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
 
     for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, metrics, clients, bystanders):
         each.start()
-    streaming.start()
+    bench_check.start()
     try:
         waits = run.run(FAULTS[options.fault], clients, bystanders, options.times, should_stop)
     finally:
         clients.stop()
         bystanders.stop()
-        streaming.stop()
+        bench_check.stop()
         transfers.stop()
         searches.stop()
         readers.stop()
@@ -607,6 +604,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
         sql_writers.stop()
     graphs.read_all()
     sql_writers.check_all()
+    bench_check.check_all()
     clients.read_all()
     findings, undecided = check_linearizability(clients.histories)
     operations = sum(map(len, clients.histories.values()))
@@ -619,7 +617,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     if arrays.done:
         print(f"{arrays.done} aggregates of arrays were answered")
     answered = searches.done + readers.done + trackers.done + graphs.done + sql_writers.done + metrics.done
-    answered += bystanders.done + streaming.done
+    answered += bystanders.done + bench_check.done
     print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted(answered.items())))
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")

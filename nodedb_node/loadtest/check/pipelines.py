@@ -1,4 +1,4 @@
-"""A connection's endless pipeline, whose every reply is predictable. It does no I/O, so it also drives real nodes.
+"""A connection's endless pipeline, whose every reply is predictable. Pure, so the simulator runs it too.
 
 Only this connection uses its private keys, so a model gives their exact replies. Counters in the same slots are shared
 with other connections, and must never fall. A refused operation must have no effect. After -UNKNOWN, the keys of that
@@ -6,14 +6,12 @@ operation are replaced.
 """
 
 import itertools
-import random
 from collections import Counter, deque
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from tests.sim.programs import REFUSED, Words, beside
-from tests.sim.world import Violation
-from tools.support.wire import ErrorReply, Reply
+from nodedb_node.loadtest.check.outcomes import Fault, Violation, Words, is_refusal, is_unknown
+from nodedb_node.loadtest.check.rng import Rng
 
 VERBS = {
     "string": ("GET", "INCRBY", "GETSET", "SET", "SETNX", "DEL"),
@@ -31,7 +29,8 @@ for i = 1, #ARGV, 3 do
 end
 return replies
 """
-TRAIL = 12  # operations that a violation shows
+TRAIL = 200  # answered operations that are kept
+SHOWN = 4  # operations that a violation shows on each side
 
 
 class Mix(NamedTuple):
@@ -39,17 +38,21 @@ class Mix(NamedTuple):
 
     forms: list[str]
     verbs: list[tuple[str, str]]  # type of key, command
-    anchors: list[str]  # the keys share their slots with these
+    anchors: list[str]  # the prefixes of the keys, each with a hash tag
 
 
-def draw_mix(rng: random.Random, anchors: Sequence[str]) -> Mix:
+def draw_mix(rng: Rng, anchors: Sequence[str]) -> Mix:
     forms = rng.sample(FORMS, rng.choice([0, 0, 1, 1, 2, 3])) + ["plain"] * rng.choice([0, 1, 4, 20])
     verbs = []
     for key_type in rng.sample(list(VERBS), rng.choice([1, 1, 2, 3])):
         read, *writes = VERBS[key_type]
-        chosen = [read] * rng.choice([0, 1, 1, 4]) + [writes[0], *rng.choices(writes, k=rng.randrange(3))]
+        chosen = [read] * rng.choice([0, 1, 4, 12]) + [writes[0], *rng.choices(writes, k=rng.randint(0, 2))]
         verbs += [(key_type, verb) for verb in chosen]
     return Mix(forms or ["plain"], verbs, rng.sample(anchors, rng.randint(1, len(anchors))))
+
+
+def counter_key(anchor: str) -> str:
+    return f"{anchor}-counter"
 
 
 class Step(NamedTuple):
@@ -59,6 +62,9 @@ class Step(NamedTuple):
     key: str
     number: int  # its argument, or 0
     floor: int | None  # for a shared counter: the highest value that any connection had seen when this was sent
+
+    def __str__(self) -> str:
+        return " ".join(map(str, self.words))
 
     @property
     def words(self) -> Words:
@@ -70,6 +76,12 @@ class Operation(NamedTuple):
 
     form: str
     steps: list[Step]
+
+    def __str__(self) -> str:
+        return str(self.steps[0]) if self.form == "plain" else f"{self.form}({', '.join(map(str, self.steps))})"
+
+    def uses(self, key: str) -> bool:
+        return any(step.key == key for step in self.steps)
 
     def commands(self) -> list[Words]:
         keys = [step.key for step in self.steps]
@@ -85,12 +97,12 @@ class Operation(NamedTuple):
         declared = keys if self.form == "script" else keys[:1]
         return [("EVAL", SCRIPT, len(declared), *declared, *(word for step in self.steps for word in step[:3]))]
 
-    def results(self, reply: Reply) -> list[Reply]:
+    def results(self, reply: Any) -> list[Any]:
         """Divides the last command's reply among the steps."""
         return reply if isinstance(reply, list) else [reply] * len(self.steps)
 
 
-def apply(values: deque[bytes], step: Step) -> Reply:
+def apply(values: deque[bytes], step: Step) -> Any:
     """Runs the step on the model of its key, and returns its reply. A string is a list with at most one element."""
     old = values[0] if values else None
     new = b"%d" % step.number
@@ -117,7 +129,7 @@ def apply(values: deque[bytes], step: Step) -> Reply:
 class Pipeline:
     """Draws the operations of one connection, and checks their replies."""
 
-    def __init__(self, name: str, rng: random.Random, mix: Mix, counters: Counter[str]) -> None:
+    def __init__(self, name: str, rng: Rng, mix: Mix, counters: Counter[str]) -> None:
         """name: unique among all connections. counters: the highest values that any of them has seen."""
         self._name = name
         self._rng = rng
@@ -127,7 +139,8 @@ class Pipeline:
         self._numbers = itertools.count(1)
         self._keys: dict[tuple[str, str], str] = {}  # by type and anchor
         self._model: dict[str, deque[bytes]] = {}
-        self._trail: deque[tuple[Operation, Reply]] = deque(maxlen=TRAIL)
+        self._trail: deque[tuple[Operation, Any]] = deque(maxlen=TRAIL)
+        self.private_keys: list[str] = []
         self.unanswered: deque[Operation | None] = deque()  # for each command; None: it does not end its operation
 
     def draw(self, operations: int) -> list[Words]:
@@ -147,41 +160,53 @@ class Pipeline:
         anchor = self._rng.choice(self._mix.anchors)
         number = next(self._numbers) if verb in WITH_NUMBER else 0
         if key_type == "counter":
-            key = beside(anchor, key_type)
+            key = counter_key(anchor)
             return Step(verb, key, number, self._counters[key])
         if self._keys.get((key_type, anchor)) not in self._model:
-            key = beside(anchor, f"{self._name}-{key_type}-{next(self._numbers)}")
+            key = f"{anchor}-{self._name}-{key_type}-{next(self._numbers)}"
+            self.private_keys.append(key)
             self._keys[key_type, anchor] = key
             self._model[key] = deque()
         return Step(verb, self._keys[key_type, anchor], number, None)
 
-    def check(self, reply: Reply) -> None:
+    def check(self, reply: Any) -> None:
         """Takes the connection's next reply. Raises Violation if it is wrong."""
         operation = self.unanswered.popleft()
         if operation is None:
             return
         self._trail.append((operation, reply))
-        if isinstance(reply, ErrorReply) and reply.kind in REFUSED:
+        if is_refusal(reply):
             return
         for step, result in zip(operation.steps, operation.results(reply), strict=True):
-            if isinstance(result, ErrorReply):
-                self._require(result.kind == "UNKNOWN", step, result, "a value")
+            if is_unknown(result):
                 self._model.pop(step.key, None)
             elif step.floor is not None:
-                self._check_counter(step, int(result or 0))
-            elif step.key in self._model:
-                expected = apply(self._model[step.key], step)
-                self._require(result == expected, step, result, repr(expected))
+                self._check_counter(step, step.floor, int(result or 0))
+            elif step.key in self._model and result != (expected := apply(self._model[step.key], step)):
+                raise self._violation(Fault.REORDERED, step, result, _format_reply(expected))
 
-    def _check_counter(self, step: Step, value: int) -> None:
-        lowest = max(step.floor, self._own_counters[step.key]) + step.number
-        self._require(value >= lowest, step, value, f"at least {lowest}")
+    def _check_counter(self, step: Step, floor: int, value: int) -> None:
+        if value < floor + step.number:
+            self._counters[step.key] = 0  # or every later connection would report the same loss
+            raise self._violation(Fault.LOST, step, value, f"at least {floor + step.number}")
+        if value < (lowest := self._own_counters[step.key] + step.number):
+            raise self._violation(Fault.REORDERED, step, value, f"at least {lowest}")
         self._own_counters[step.key] = value
         self._counters[step.key] = max(self._counters[step.key], value)
 
-    def _require(self, holds: bool, step: Step, result: Reply, expected: str) -> None:
-        if holds:
-            return
-        later = [(operation, "not read yet") for operation in self.unanswered if operation][:TRAIL]
-        lines = [f"{form} {[step.words for step in steps]}: {reply}" for (form, steps), reply in [*self._trail, *later]]
-        raise Violation("\n  ".join([f"order: {self._name} got {result!r} for {step.words}, not {expected}", *lines]))
+    def _violation(self, fault: Fault, step: Step, result: Any, expected: str) -> Violation:
+        """Describes the step, and the connection's operations on its key before and after it."""
+        earlier = [
+            f"{operation} -> {_format_reply(reply)}" for operation, reply in self._trail if operation.uses(step.key)
+        ]
+        later = [f"{operation} (sent)" for operation in self.unanswered if operation and operation.uses(step.key)]
+        summary = f"{step} gave {_format_reply(result)} instead of {expected}"
+        return Violation(fault, "\n    ".join([summary, *earlier[-SHOWN:], *later[:SHOWN]]))
+
+
+def _format_reply(reply: Any) -> str:
+    if isinstance(reply, list):
+        return ", ".join(map(_format_reply, reply))
+    if isinstance(reply, bytes):
+        return reply.decode(errors="replace")
+    return "nil" if reply is None else str(reply)
