@@ -165,6 +165,29 @@ static void simulate_disk(const nd_fetcher *f, uint64_t draw)
     }
 }
 
+/* Runs one job of the first waiting request. The caller holds the lock, which is released meanwhile. */
+static void run_next_job(nd_fetcher *f)
+{
+    request *r = queue_pop(&f->waiting);
+    job *j = &r->jobs[r->begun++];
+    if (r->begun < r->n)
+        queue_push(&f->waiting, r);
+    const bool more = f->waiting.first != NULL;
+    const uint64_t draw = ++f->draws;
+    pthread_mutex_unlock(&f->lock);
+    if (more) /* each thread wakes the next, so that the loop thread wakes only one */
+        pthread_cond_signal(&f->wake);
+    simulate_disk(f, draw);
+    const bool fast = run_job(f->io, r, j) && !f->delay_us;
+    pthread_mutex_lock(&f->lock);
+    r->fast = fast ? r->fast + 1 : 0;
+    if (++r->ended < r->n)
+        return;
+    if (!f->done.first)
+        (void)eventfd_write(f->event_fd, 1);
+    queue_push(&f->done, r);
+}
+
 static void *fetch_thread_main(void *fetcher)
 {
     nd_fetcher *f = fetcher;
@@ -172,31 +195,28 @@ static void *fetch_thread_main(void *fetcher)
     (void)setpriority(PRIO_PROCESS, (id_t)gettid(), THREAD_NICE);
     pthread_mutex_lock(&f->lock);
     while (!f->stop) {
-        if (!f->waiting.first) {
+        if (f->waiting.first)
+            run_next_job(f);
+        else
             pthread_cond_wait(&f->wake, &f->lock);
-            continue;
-        }
-        request *r = queue_pop(&f->waiting);
-        job *j = &r->jobs[r->begun++];
-        if (r->begun < r->n)
-            queue_push(&f->waiting, r);
-        const bool more = f->waiting.first != NULL;
-        const uint64_t draw = ++f->draws;
-        pthread_mutex_unlock(&f->lock);
-        if (more) /* each thread wakes the next, so that the loop thread wakes only one */
-            pthread_cond_signal(&f->wake);
-        simulate_disk(f, draw);
-        const bool fast = run_job(f->io, r, j) && !f->delay_us;
-        pthread_mutex_lock(&f->lock);
-        r->fast = fast ? r->fast + 1 : 0;
-        if (++r->ended < r->n)
-            continue;
-        if (!f->done.first)
-            (void)eventfd_write(f->event_fd, 1);
-        queue_push(&f->done, r);
     }
     pthread_mutex_unlock(&f->lock);
     return NULL;
+}
+
+void nd_store_fetch_without_threads(nd_store *s)
+{
+    s->fetcher->threads_max = 0;
+    s->filters.is_disabled = true; /* a thread builds them */
+}
+
+void nd_store_run_fetches(nd_store *s, uint32_t count)
+{
+    nd_fetcher *f = s->fetcher;
+    pthread_mutex_lock(&f->lock);
+    for (; count && f->waiting.first; count--)
+        run_next_job(f);
+    pthread_mutex_unlock(&f->lock);
 }
 
 /* Starts threads until there is one for each outstanding job. If the system refuses one, the others have to do. */
@@ -436,7 +456,7 @@ bool nd_store_fetch_deferred_reads(nd_store *s, void *owner)
     if (!r)
         return false;
     add_threads(f, f->stats.outstanding + r->n);
-    if (f->threads_n == 0) {
+    if (f->threads_n == 0 && f->threads_max) {
         request_free(r);
         return false;
     }

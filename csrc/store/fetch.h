@@ -28,6 +28,9 @@ typedef struct nd_fetch_stats {
  * or -errno. */
 int nd_store_fetch_start(nd_store *s, uint32_t threads, uint32_t delay_us);
 void nd_store_fetch_stats(const nd_store *s, nd_fetch_stats *out);
+/* For the simulator: after the first call, fetches run only in the second, on the caller's thread. */
+void nd_store_fetch_without_threads(nd_store *s);
+void nd_store_run_fetches(nd_store *s, uint32_t count);
 /* cffi:end */
 
 #define ND_STORE_DEFERRED (-EINPROGRESS)

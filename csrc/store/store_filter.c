@@ -17,6 +17,8 @@
 /* The bits that each key can have within the budget. */
 static double bits_per_key(const nd_store *s)
 {
+    if (s->filters.is_disabled)
+        return 0;
     uint64_t keys = 1;
     for (uint32_t i = 0; i < ND_VSHARDS; i++)
         keys += s->vs[i].keys.count;

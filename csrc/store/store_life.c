@@ -4,16 +4,12 @@
 #include <sys/random.h>
 #include <time.h>
 
+#include "base/clock.h"
 #include "store/merge.h"
 #include "store/page_order.h"
 #include "store/store_impl.h"
 
-static int64_t now_s(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC_COARSE, &t);
-    return t.tv_sec;
-}
+static int64_t now_s(void) { return (int64_t)(nd_clock_ns(CLOCK_MONOTONIC_COARSE) / 1000000000); }
 
 void nd_clock_advance(nd_store *s)
 {

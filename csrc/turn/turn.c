@@ -149,6 +149,8 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     clients_expire_pause(e);
     forward_time_out_commands(e, now_ms);
     wait_queue_tick(e);
+    if (nd_clock_is_simulated())
+        blocking_on_timer(e);
     coordinator_tick(e);
     follower_read_tick(e);
     parking_tick(e);

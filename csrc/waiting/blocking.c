@@ -14,6 +14,7 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/slot.h"
 #include "clients/access.h"
 #include "clients/backpressure.h"
@@ -252,7 +253,7 @@ static void arm_timer(nd_engine *e)
 {
     blocking *b = e->blocking;
     uint64_t until = b->heap_n ? b->heap[0]->until_us : 0;
-    if (until == 0 || (b->armed_us && b->armed_us <= until))
+    if (until == 0 || (b->armed_us && b->armed_us <= until) || nd_clock_is_simulated())
         return;
     b->armed_us = until;
     struct itimerspec at = {.it_value = {(time_t)(until / 1000000), (long)(until % 1000000) * 1000}};
@@ -308,7 +309,7 @@ void blocking_on_timer(nd_engine *e)
 {
     blocking *b = e->blocking;
     uint64_t times;
-    if (read(b->timer_fd, &times, sizeof times) != sizeof times)
+    if (read(b->timer_fd, &times, sizeof times) != sizeof times && !nd_clock_is_simulated())
         return;
     b->armed_us = 0;
     while (b->heap_n && b->heap[0]->until_us <= e->now_us) {

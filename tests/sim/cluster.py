@@ -13,6 +13,7 @@ from nodedb_node.raft import reads
 from nodedb_node.raft.messages import CaughtUp, Configuration, GroupConfig, Role, RoleChanged
 from tests.sim.checkers import Checkers, Gone, require
 from tests.sim.engines import EngineProcess
+from tests.sim.hosts import Host
 from tests.sim.machine import Machine
 from tests.sim.network import Network, Weather
 from tests.sim.process import Process, Request
@@ -72,10 +73,14 @@ class Cluster:
         self.caught_up: dict[int, set[int]] = {group: set() for group in self.groups}
         self.wall_ms = {node: world.between(-WALL_MS, WALL_MS) for node in self.nodes}  # how far each is ahead
         kind: type[Process] = Process if spec.transactions is None else EngineProcess
+        self.node_hosts = {node: Host(self, node) for node in self.nodes if spec.transactions}
         self.processes = {
             (node, worker): kind(self, node, worker) for node in self.nodes for worker in range(shape.workers)
         }
-        self.streams = Streams(world, self.network, {node: self.processes[node, 0] for node in self.nodes})
+        self.streams = [
+            Streams(world, self.network, {node: self.processes[node, worker] for node in self.nodes})
+            for worker in range(shape.workers)
+        ]
         for group in self.groups:
             self._found(group)
 
@@ -100,12 +105,15 @@ class Cluster:
             self.world.after(self.world.between(0, 5_000), process.start)
         self.world.after(WATCH_US, self._watch)
         if self.spec.transactions is not None:
-            self.streams.start()
+            for streams in self.streams:
+                streams.start()
 
     def close(self) -> None:
         """The run is over."""
         for process in self.processes.values():
             process.close()
+        for host in self.node_hosts.values():
+            host.close()
 
     def _watch(self) -> None:
         """CheckQuorum: whoever leads was answered by a quorum not long ago, of the voters it has since then. A process
@@ -131,7 +139,16 @@ class Cluster:
     # ---- who and when ----
 
     def worker_of(self, group: int) -> int:
-        return group % self.spec.cluster.workers
+        shape = self.spec.cluster
+        if self.spec.transactions is None:
+            return group % shape.workers
+        if group in self.splits:
+            return self.worker_of(self.splits[group][0])
+        return (group - 1) * shape.workers // shape.groups
+
+    def any_worker(self) -> int:
+        last = self.spec.cluster.workers - 1
+        return self.world.between(0, last) if last else 0
 
     def process(self, node: int, worker: int) -> Process:
         return self.processes[node, worker]

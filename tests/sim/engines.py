@@ -22,21 +22,19 @@ import msgspec
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.clocks.hlc import HybridLogicalClock
-from nodedb_node.ids import Group, Worker
 from nodedb_node.membership import levels
 from nodedb_node.multiraft import splits
 from nodedb_node.multiraft.wal_records import KIND_TO_WAL
 from nodedb_node.native import engine as native
-from nodedb_node.native import page, shm
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.page import RoutingTableReader
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.native.splits import SplitEngine
 from nodedb_node.native.store import Store, StoreConfig
-from nodedb_node.partition import VSHARDS, group_of_vshard
+from nodedb_node.partition import group_of_vshard, vshards_of_worker
 from nodedb_node.raft.messages import DATA, Append, Busy, NotLeader, Role, Transferring
-from nodedb_node.routing.table import Route
 from tests.sim.checkers import require
+from tests.sim.cold_rows import ColdRows
 from tests.sim.lock_rules import LockRules
 from tests.sim.process import Process
 from tests.sim.replica import Log
@@ -45,9 +43,9 @@ from workers.commands.table import build_cmdtab
 from workers.shard.turn import TurnRunner
 
 TICK_US = 100_000
+TURN_US = 1_000
 NO_SPACE_TICKS = 10
 WALL_MS = 1_700_000_000_000  # when every run begins
-FOLLOWED = (lib.ND_REMOTE_COMMANDS, lib.ND_REMOTE_REPLIES)  # others are for subscribers
 
 table = cache(build_cmdtab)
 
@@ -175,17 +173,14 @@ class EngineProcess(Process):
         self.address = b""
         self.remotes: dict[int, int] = {}  # nodes with a stream → its number
         self._clients: dict[int, Client] = {}  # by descriptor
-        groups = cluster.spec.cluster.groups
-        self._descriptor = shm.create(2, lib.ND_RING_BYTES_MIN)
-        self._shm = shm.SharedMemory(self._descriptor)
         self._answers = select.poll()
-        self._bells = [os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC) for _ in range(2)]
-        owners = (group_of_vshard(vshard, groups) for vshard in range(VSHARDS))
-        page.publish_routing_table(self._shm, [Route(Group(group), 0, Worker(0), 1, here=1) for group in owners])
+        self._host = cluster.node_hosts[node]
+        self.command_ns = 1  # how long each timed command takes
 
     def start(self) -> None:
         self._close_engine()
         self.tell_time()
+        self._host.record_start(self.worker)
         self._open_engine()
         self.journal, self._lock_rules = Journal(self), LockRules(self.checkers.slice_times)
         self.turns = TurnRunner(
@@ -202,22 +197,26 @@ class EngineProcess(Process):
 
     def _open_engine(self) -> None:
         groups = self.cluster.spec.cluster.groups
+        workers = self.cluster.spec.cluster.workers
         path = os.path.join(self.directory, str(self.life))
         os.mkdir(path)
         self._rows = Store(StoreConfig(path, 64 << 20, 1 << 30, 0, 1 << 32, 1000, 1 << 23, 0))
-        for vshard in range(VSHARDS):
+        for vshard in vshards_of_worker(self.worker, groups, workers):
             self._rows.assign_vshard(vshard, group_of_vshard(vshard, groups))
+        self._cold_rows = ColdRows(self, self._rows) if self.cluster.spec.has_fault("checkpoint") else None
         sizes = {"output_bytes_max": 1 << 30, "query_bytes_max": 1 << 26, "forward_bytes_max": 1 << 24}
         shape = self.cluster.spec.transactions
         sizes |= {"gather_bytes_max": shape.queue_bytes, "admit_bytes_min": shape.queue_bytes // 4}
-        config = EngineConfig(0, 1, groups, self.life + 1, 64, shape.deadline_ms, **sizes, moved=False)
-        self.engine = engine = Engine(config, self._rows, table(), self._shm.metrics(1))
+        config = EngineConfig(
+            self.worker, workers, groups, self.life + 1, 64, shape.deadline_ms, **sizes, moved=False, turn_us=TURN_US
+        )
+        self.engine = engine = Engine(config, self._rows, table(), self._host.memory.metrics(self.worker + 1))
         for kind, text in native.error_reply_texts(shape.deadline_ms).items():
             engine.set_error_text(kind, text)
         engine.level(levels.OWN)
         engine.set_member_number(self.node)
-        self._rings = NativeRingSet(self._shm, 1, self._bells, 1 << 24)
-        self._page = RoutingTableReader(self._shm)
+        self._rings = NativeRingSet(self._host.memory, self.worker + 1, self._host.bells, 1 << 24)
+        self._page = RoutingTableReader(self._host.memory)
         engine.attach_rings(self._rings.handle, self._page.handle)
         listener = socket.socket(socket.AF_UNIX)
         listener.bind("")  # to a name of the kernel's choice
@@ -240,6 +239,7 @@ class EngineProcess(Process):
     def die(self) -> None:
         if self.alive:
             super().die()
+            self._host.record_death(self.worker)
             for client in list(self._clients.values()):
                 self.leave(client)
                 self.world.after(self.world.between(50, 500), client.lose, client.link)
@@ -251,9 +251,8 @@ class EngineProcess(Process):
     def close(self) -> None:
         """The run is over."""
         self._close_engine()
-        self._shm.unmap()
-        for descriptor in (self._descriptor, *self._bells):
-            os.close(descriptor)
+        lib.nd_clock_set(0)
+        lib.nd_clock_set_step(0)
         shutil.rmtree(self.directory, ignore_errors=True)
 
     # ---- clocks and chance ----
@@ -274,11 +273,15 @@ class EngineProcess(Process):
 
     def _handle(self, now_us: int, inbox: list[Any]) -> None:
         lib.nd_clock_set(now_us)
+        lib.nd_clock_set_step(self.command_ns)
         try:
             super()._handle(now_us, inbox)
         except Died:
             return
         self.look_at_answers()
+        self._host.deliver_bells()
+        if self._cold_rows:
+            self._cold_rows.start_fetch()
 
     def look_at_answers(self) -> None:
         for descriptor, _ in self._answers.poll(0):
@@ -448,13 +451,16 @@ class EngineProcess(Process):
     def log_events(self) -> None:
         assert self.engine is not None
         while event := self.engine.next_event():
-            require(False, "events", f"node {self.node}: {native.EVENT_MESSAGES[event.kind]}: {event.text}")
+            require(
+                event.kind == lib.ND_EVENT_PEER_RESTARTED,
+                "events",
+                f"node {self.node}: {native.EVENT_MESSAGES[event.kind]}: {event.text}",
+            )
 
     def forward(self) -> None:
         assert self.engine is not None
         for member, kind, body in self.engine.pending_remote_messages():
-            if kind in FOLLOWED:
-                self.cluster.streams.send(self, member, kind, body)
+            self.cluster.streams[self.worker].send(self, member, kind, body)
 
     def schedule_turn(self) -> None:
         if not self._calls_again:
@@ -482,8 +488,17 @@ class EngineProcess(Process):
 
     def _on_clients(self, now: int) -> None:
         self.turns.on_clients()
+        self.poll_sockets()
+
+    def poll_sockets(self) -> None:
         if self._sockets.poll(0):  # as the worker's loop would find
             self.schedule_turn()
+
+    def on_bell(self, now: int) -> None:
+        self.turns.on_bell()
+
+    def begin_checkpoint(self, now: int) -> None:
+        self._cold_rows.begin_checkpoint()
 
     def take_remote(self, now: int, node: int, number: int, kind: int, body: bytes) -> None:
         """A message of another node's engine, on that stream."""

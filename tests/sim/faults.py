@@ -89,7 +89,8 @@ class Injector:
 
     def do_reset(self, for_us: int) -> bool:
         """The stream between two engines breaks at once. The leaders stay, and still work on what it has brought."""
-        return self.cluster.streams.reset(*self.world.rng.sample(list(self.cluster.nodes), 2))
+        streams = self.cluster.streams[self.cluster.any_worker()]
+        return streams.reset(*self.world.rng.sample(list(self.cluster.nodes), 2))
 
     def do_clog(self, for_us: int) -> bool:
         """Swizzle: links stop one by one and are let go one by one; what was sent arrives late."""
@@ -141,6 +142,11 @@ class Injector:
         if process is None or not process.alive:
             return False
         process.busy_until = self.world.now_us + for_us
+        return True
+
+    def do_slow_commands(self, for_us: int) -> bool:
+        """From now on, a worker's scripts and other timed commands take a part of a turn's budget, or all of it."""
+        self._process().command_ns = self.world.rng.choice([1, 50_000, 400_000, 2_000_000])
         return True
 
     def do_forge(self, for_us: int) -> bool:
@@ -238,6 +244,14 @@ class Injector:
     def do_slow_disk(self, for_us: int) -> bool:
         process = self._leader() or self._process()
         process.slow_until = self.world.now_us + for_us
+        return True
+
+    def do_checkpoint(self, for_us: int) -> bool:
+        """Afterwards a worker's rows are only on disk."""
+        process = self._leader() if self.world.chance(0.7) else self._process()
+        if process is None or not process.alive:
+            return False
+        process.arrive(process.begin_checkpoint)
         return True
 
     def do_hang_disk(self, for_us: int) -> bool:

@@ -82,7 +82,7 @@ class PipelineClient:
 
     def _connect(self) -> None:
         workload = self.workload
-        self.process = self.cluster.process(self.world.rng.choice(self.cluster.nodes), 0)
+        self.process = self.cluster.process(self.world.rng.choice(self.cluster.nodes), self.cluster.any_worker())
         if self.process.alive:
             name = f"c{next(workload.connection_numbers)}n{self.process.node}"
             self.pipeline = Pipeline(name, self.world.rng, workload.mix, workload.counters)
@@ -92,6 +92,7 @@ class PipelineClient:
     def look(self) -> None:
         """The node may have answered."""
         self.link.fill()
+        self.process.poll_sockets()  # there is room for more of a large reply
         while replies := self.link.take(1):
             (reply,) = replies
             self._check(with_client_errors(reply))

@@ -133,7 +133,9 @@ class Client:
         self._step(None)
 
     def _connect(self) -> bool:
-        process = self.cluster.process(self.world.between(1, self.cluster.spec.cluster.nodes), 0)
+        process = self.cluster.process(
+            self.world.between(1, self.cluster.spec.cluster.nodes), self.cluster.any_worker()
+        )
         if not process.alive:
             return False
         self.process, self.life, self.link = process, process.life, Link(process.address)

@@ -12,7 +12,7 @@ SPECS = Path(__file__).parent / "specs"
 
 
 class ClusterShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """nodes × workers; every group has `voters` founders and lives on worker group % workers of its nodes."""
+    """nodes × workers; every group has `voters` founders and lives on the same worker of each of its nodes."""
 
     nodes: int = 3
     workers: int = 1
@@ -103,6 +103,9 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     restart_ms: tuple[int, int] = (20, 2_500)
     fault: tuple[FaultShape, ...] = ()
     quiet: tuple[str, ...] = ()  # faults that may stay away in a short run
+
+    def has_fault(self, kind: str) -> bool:
+        return any(shape.kind == kind for shape in self.fault)
 
 
 def load(name: str) -> Spec:

@@ -94,7 +94,7 @@ def test_a_write_in_doubt_holds_back_its_clients_next_one(scene: Scene) -> None:
     links = network.out_of(scene.sender.node)
     network.block(links)
     scene.send("APPEND", "list", "a")
-    assert scene.cluster.streams.reset(scene.sender.node, scene.leader.node)
+    assert scene.cluster.streams[0].reset(scene.sender.node, scene.leader.node)
     scene.step()
     scene.send("APPEND", "list", "b")
     assert not scene.take(1)

@@ -10,22 +10,33 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from nodedb_node.client import ErrorReply
 from nodedb_node.loadtest.check.outcomes import Fault, Violation, Words, is_refusal, is_unknown
 from nodedb_node.loadtest.check.rng import Rng
 
-VERBS = {
+VERBS = {  # by type of key: its read, the write that every mix has, and further writes
     "string": ("GET", "INCRBY", "GETSET", "SET", "SETNX", "DEL"),
+    "large": ("GET", "SETRANGE", "DEL"),
     "list": ("LLEN", "RPUSH", "LPOP"),
+    "stream": ("XRANGE", "XADD", "DEL"),
     "counter": ("GET", "INCRBY"),
 }
-WITH_NUMBER = frozenset({"INCRBY", "GETSET", "SET", "SETNX", "RPUSH"})
-FORMS = ("multi", "script", "undeclared", "mget", "mset")  # beside "plain"
-FIXED_VERBS = {"mget": [("string", "GET"), ("counter", "GET")], "mset": [("string", "SET")]}
+TYPES = (*VERBS, "string", "counter", "counter")  # repeated ones are drawn more often
+WITH_NUMBER = frozenset({"INCRBY", "GETSET", "SET", "SETNX", "SETRANGE", "RPUSH", "XADD"})
+FORMS = ("multi", "script", "undeclared", "mget", "mset", "blpop", "xread")  # beside "plain"
+FIXED_VERBS = {
+    "mget": [("string", "GET"), ("counter", "GET")],
+    "mset": [("string", "SET")],
+    "blpop": [("list", "LPOP")],
+    "xread": [("stream", "XRANGE")],
+}
+PADDING_BYTES = 20_000  # at the start of a large value
 SCRIPT = """
-local replies = {}
-for i = 1, #ARGV, 3 do
-    local last = ARGV[i + 2] == '0' and i + 1 or i + 2
-    replies[#replies + 1] = redis.call(unpack(ARGV, i, last))
+local replies, at = {}, 1
+while at <= #ARGV do
+    local last = at + ARGV[at]
+    replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, last))
+    at = last + 1
 end
 return replies
 """
@@ -44,11 +55,14 @@ class Mix(NamedTuple):
 def draw_mix(rng: Rng, anchors: Sequence[str]) -> Mix:
     forms = rng.sample(FORMS, rng.choice([0, 0, 1, 1, 2, 3])) + ["plain"] * rng.choice([0, 1, 4, 20])
     verbs = []
-    for key_type in rng.sample(list(VERBS), rng.choice([1, 1, 2, 3])):
+    needed_types = [FIXED_VERBS[form][0][0] for form in forms if form in FIXED_VERBS]
+    for key_type in rng.sample(TYPES, rng.choice([1, 1, 2, 3])) + needed_types:
         read, *writes = VERBS[key_type]
         chosen = [read] * rng.choice([0, 1, 4, 12]) + [writes[0], *rng.choices(writes, k=rng.randint(0, 2))]
         verbs += [(key_type, verb) for verb in chosen]
-    return Mix(forms or ["plain"], verbs, rng.sample(anchors, rng.randint(1, len(anchors))))
+    if all(form in FIXED_VERBS for form in forms):
+        forms.append("plain")
+    return Mix(forms, verbs, rng.sample(anchors, rng.randint(1, len(anchors))))
 
 
 def counter_key(anchor: str) -> str:
@@ -68,6 +82,13 @@ class Step(NamedTuple):
 
     @property
     def words(self) -> Words:
+        match self.verb:
+            case "SETRANGE":
+                return self.verb, self.key, PADDING_BYTES, self.number
+            case "XADD":
+                return self.verb, self.key, "MAXLEN", 1, self.number, "field", "value"
+            case "XRANGE":
+                return self.verb, self.key, "-", "+"
         return (self.verb, self.key, self.number) if self.number else (self.verb, self.key)
 
 
@@ -94,36 +115,65 @@ class Operation(NamedTuple):
                 return [("MGET", *keys)]
             case "mset":
                 return [("MSET", *(word for step in self.steps for word in step.words[1:]))]
+            case "blpop":
+                return [("BLPOP", *keys, "0.002")]
+            case "xread":
+                streams = dict.fromkeys(keys, 0)
+                return [("XREAD", "BLOCK", 1, "STREAMS", *streams, *streams.values())]
         declared = keys if self.form == "script" else keys[:1]
-        return [("EVAL", SCRIPT, len(declared), *declared, *(word for step in self.steps for word in step[:3]))]
+        arguments = [word for step in self.steps for word in (len(step.words), *step.words)]
+        return [("EVAL", SCRIPT, len(declared), *declared, *arguments)]
 
     def results(self, reply: Any) -> list[Any]:
-        """Divides the last command's reply among the steps."""
-        return reply if isinstance(reply, list) else [reply] * len(self.steps)
+        """Divides the last command's reply among the steps that ran."""
+        if self.form in ("plain", "mset") or isinstance(reply, ErrorReply):
+            return [reply] * len(self.steps)
+        keys = [step.key.encode() for step in self.steps]
+        if self.form == "blpop":
+            return [None] * keys.index(reply[0]) + [reply[1]] if reply else [None] * len(keys)
+        if self.form == "xread":
+            return [dict(reply or ()).get(key, []) for key in keys]
+        return list(reply)
 
 
 def apply(values: deque[bytes], step: Step) -> Any:
-    """Runs the step on the model of its key, and returns its reply. A string is a list with at most one element."""
+    """Runs the step on the model of its key, and returns its reply. Only a list has more than one value."""
     old = values[0] if values else None
-    new = b"%d" % step.number
     match step.verb:
         case "GET":
             return old
         case "LLEN":
             return len(values)
+        case "XRANGE":
+            return [[entry_id, [b"field", b"value"]] for entry_id in values]
         case "RPUSH":
-            values.append(new)
+            values.append(b"%d" % step.number)
             return len(values)
         case "LPOP":
             return values.popleft() if values else None
-        case "SETNX" if values:
-            return 0
+    new, reply = _replace_value(old, step)
     values.clear()
-    if step.verb == "DEL":
-        return int(old is not None)
-    total = int(old or 0) + step.number
-    values.append(b"%d" % total if step.verb == "INCRBY" else new)
-    return {"INCRBY": total, "GETSET": old, "SET": b"OK", "SETNX": 1}[step.verb]
+    if new is not None:
+        values.append(new)
+    return reply
+
+
+def _replace_value(old: bytes | None, step: Step) -> tuple[bytes | None, Any]:
+    """Returns the key's new value and the reply."""
+    digits = b"%d" % step.number
+    match step.verb:
+        case "DEL":
+            return None, int(old is not None)
+        case "INCRBY":
+            total = int(old or 0) + step.number
+            return b"%d" % total, total
+        case "SETNX":
+            return old or digits, int(old is None)
+        case "SETRANGE":  # the numbers only grow, so each covers the one before
+            return bytes(PADDING_BYTES) + digits, PADDING_BYTES + len(digits)
+        case "XADD":
+            return digits + b"-0", digits + b"-0"
+    return digits, old if step.verb == "GETSET" else b"OK"
 
 
 class Pipeline:
@@ -177,7 +227,7 @@ class Pipeline:
         self._trail.append((operation, reply))
         if is_refusal(reply):
             return
-        for step, result in zip(operation.steps, operation.results(reply), strict=True):
+        for step, result in zip(operation.steps, operation.results(reply), strict=operation.form != "blpop"):
             if is_unknown(result):
                 self._model.pop(step.key, None)
             elif step.floor is not None:
@@ -206,7 +256,7 @@ class Pipeline:
 
 def _format_reply(reply: Any) -> str:
     if isinstance(reply, list):
-        return ", ".join(map(_format_reply, reply))
+        return f"[{', '.join(map(_format_reply, reply))}]"
     if isinstance(reply, bytes):
-        return reply.decode(errors="replace")
+        return reply.lstrip(b"\0").decode(errors="replace")
     return "nil" if reply is None else str(reply)
