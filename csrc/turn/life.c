@@ -300,6 +300,7 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     e->hooks = &HOOKS;
     alloc_components(e);
     e->blocking->keyed = front_route_by_keys;
+    e->blocking->is_locked = locks_hold_vshard;
     e->blocking->send_each = send_each_for_client;
     e->blocking->send = coordinator_send_without_reply;
     e->pubsub->hear_lines = wait_queue_receive;

@@ -324,8 +324,10 @@ void blocking_on_timer(nd_engine *e)
             heap_add(b, w);
         }
         w->over = true;
-        if (!w->tries && w->heap_at == NO_HEAP && !has_ready_key(w)) /* without BLOCK, nil would mean "no entries" */
-            stop_waiting(e, e->conns[w->conn], w->once ? e->texts[ND_TEXT_DEADLINE] : NULL);
+        if (w->tries || w->heap_at != NO_HEAP || (!w->asked && has_ready_key(w)))
+            continue;
+        /* nil would say that the keys are empty */
+        stop_waiting(e, e->conns[w->conn], w->once || w->asked ? e->texts[ND_TEXT_DEADLINE] : NULL);
     }
     arm_timer(e);
 }
@@ -603,9 +605,11 @@ bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     bool nothing = is_nil_reply(*p, *n) || ((blocked || w->is_recheck) && has_error_code(*p, *n, "-WRONGTYPE"));
     /* A poll may find that the group has no leader at all. The client then waits for one, but not for a repair. */
     nothing |= !w->over && !w->unseen && conn_forwards_commands(e, c) && has_error_code(*p, *n, NO_LEADER_ERROR);
-    if (nothing && (!w->over || w->is_recheck)) {
+    const bool has_untried_key = !(w->type & WAIT_QUEUE_STREAM) && !w->asked && has_ready_key(w);
+    if (nothing && (!w->over || w->is_recheck || has_untried_key)) {
         w->tries = false;
-        send_queue_operation(e, c, WAIT_QUEUE_RETRY, w->tried);
+        if (!w->over)
+            send_queue_operation(e, c, WAIT_QUEUE_RETRY, w->tried);
         list_push(&e->blocking->ready, c->idx);
         return true;
     }

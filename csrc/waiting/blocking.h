@@ -40,6 +40,7 @@ typedef struct blocking { /* one per worker */
     int timer_fd;
     uint64_t armed_us;      /* when the timer fires; 0 = never */
     uint32_t clients;       /* number of blocked clients */
+    uint32_t requests;      /* numbers the requests to leaders; a late reply must not answer a key's next queue */
     uint32_t in_first_pass; /* blocked clients that are still in the first pass over their streams */
     bytes message;          /* scratch buffer of wait_queue.c */
     nd_reply joined;        /* scratch buffer for the merged reply of several streams */
@@ -50,6 +51,7 @@ typedef struct blocking { /* one per worker */
     void (*send)(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
     /* Sends commands to their leaders at once, and gives the client one reply, as coordinator_send_each does. */
     void (*send_each)(nd_engine *e, conn *c, const nd_arg *commands);
+    bool (*is_locked)(const nd_engine *e, uint32_t vshard); /* by a transaction */
 } blocking;
 
 int blocking_init(nd_engine *e); /* returns -errno if the timer cannot be created */

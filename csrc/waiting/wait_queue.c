@@ -31,7 +31,7 @@ struct line {
     uint64_t version; /* counts the changes of the key */
     waiter *first, *last;
     uint32_t vshard, key_len, group_len;
-    uint32_t leader, requests; /* follower: target of the last request, or 0; number of requests */
+    uint32_t leader, requests; /* follower: target of the last request, or 0; its number */
     uint64_t until_us;         /* follower: when to renew the subscription; leader: when `others` expire */
     uint64_t held_us;  /* since when a client has not been woken for lack of a confirmation; 0 = there is none */
     uint64_t offered;  /* how many clients could be woken at the last check */
@@ -143,6 +143,17 @@ static uint64_t count_wakeable_waiters(nd_engine *e, const line *l, bool *other_
     return rc == 1 ? nd_coll_count(&h) : 0;
 }
 
+/* Like count_wakeable_waiters, for the answer to clients that join. One that is told "empty" may time out or take from a
+ * later key, so if the rows here may be out of date, it must try: an attempt waits for the lease and for locks.
+ * *all_try: all joining clients must. Under a lock only the first in the queue does, which keeps their order. */
+static uint64_t count_for_joining_waiters(nd_engine *e, const line *l, bool *all_try)
+{
+    const group *g = replicated_group_of(e, l->vshard);
+    const uint64_t n = count_wakeable_waiters(e, l, all_try);
+    *all_try |= g && nd_clock_us() >= g->lease_us;
+    return !n && !*all_try && e->locked_n && e->blocking->is_locked(e, l->vshard) ? 1 : n;
+}
+
 static void notify_waiter(nd_engine *e, const line *l, waiter *w, bool ready)
 {
     bool answers = w->asked != 0;
@@ -153,15 +164,15 @@ static void notify_waiter(nd_engine *e, const line *l, waiter *w, bool ready)
 }
 
 /* Wakes the first n waiters. Those that wait for the reply to request `request` are notified in any case. */
-static void wake_waiters(nd_engine *e, line *l, uint32_t request, uint64_t n, bool other_type)
+static void wake_waiters(nd_engine *e, line *l, uint32_t request, uint64_t n, bool all_try)
 {
     const bool competes = l->type != WAIT_QUEUE_STREAM; /* plain stream readers all get the same entries */
     const waiter *ahead = NULL;                         /* the last waiter whose attempt may not have arrived */
     bool holds = false;
     uint64_t place = 0;
     for (waiter *w = l->first; w; w = w->next, place++) {
-        if (w->asked && (int32_t)(request - w->asked) >= 0) {
-            notify_waiter(e, l, w, other_type || polls_on_joining_queue(l) || place < n);
+        if (w->asked && request && (int32_t)(request - w->asked) >= 0) {
+            notify_waiter(e, l, w, all_try || polls_on_joining_queue(l) || place < n);
         } else if (!w->asked && !w->woken && place < n) {
             holds |= competes && ahead && ahead->src != w->src;
             if (holds)
@@ -201,7 +212,9 @@ static bool send_to_member(nd_engine *e, uint32_t member, uint8_t kind, const li
 static void subscribe_at_leader(nd_engine *e, line *l)
 {
     uint32_t leader = group_if_follower(e, l)->leader;
-    l->requests += l->requests + 1 ? 1 : 2; /* skips 0, which means "no request" */
+    blocking *b = e->blocking;
+    b->requests += b->requests + 1 ? 1 : 2; /* skips 0, which means "no request" */
+    l->requests = b->requests;
     l->leader = send_to_member(e, leader, WAIT_QUEUE_SUBSCRIBE, l, 1, e->member, l->requests) ? leader : 0;
     l->until_us = e->now_us + RENEW_US;
     l->unsure = l->leader_replied = false;
@@ -250,9 +263,9 @@ static void handle_subscription(nd_engine *e, line *l, bool waits, uint32_t memb
         schedule_check(e->blocking, l);
     if (!waits)
         return;
-    bool other_type;
-    uint64_t n = count_wakeable_waiters(e, l, &other_type);
-    send_to_member(e, member, WAIT_QUEUE_NOTIFY, l, other_type, request, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX);
+    bool all_try;
+    uint64_t n = count_for_joining_waiters(e, l, &all_try);
+    send_to_member(e, member, WAIT_QUEUE_NOTIFY, l, all_try, request, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX);
 }
 
 bool wait_queue_receive(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *key, const nd_arg *message)
@@ -342,12 +355,12 @@ static void add_waiter(nd_engine *e, line *l, const waiter *who)
         poll_if_cut_off(e, l);
         return;
     }
-    bool other_type;
-    uint64_t n = count_wakeable_waiters(e, l, &other_type);
+    bool all_try;
+    uint64_t n = count_for_joining_waiters(e, l, &all_try);
     for (const waiter *w = l->first; w != *at && place < n; w = w->next)
         place++;
     (*at)->asked = 1;
-    notify_waiter(e, l, *at, other_type || polls_on_joining_queue(l) || place < n);
+    notify_waiter(e, l, *at, all_try || polls_on_joining_queue(l) || place < n);
 }
 
 /* Sends a client the id that "$" stands for, if that is certain here. Otherwise the client reads it with a command. */
@@ -438,9 +451,9 @@ static void wake_waiters_or_free_queue(nd_engine *e, line *l)
         }
         return;
     }
-    bool other_type;
-    uint64_t n = count_wakeable_waiters(e, l, &other_type);
-    wake_waiters(e, l, l->requests, n, other_type);
+    bool all_try;
+    uint64_t n = l->requests ? count_for_joining_waiters(e, l, &all_try) : count_wakeable_waiters(e, l, &all_try);
+    wake_waiters(e, l, l->requests, n, all_try);
     l->requests = l->leader = 0;
     if (n)
         notify_subscribers(e, l, n);

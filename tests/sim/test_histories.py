@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from nodedb_node._native import lib
 from nodedb_node.raft.quorum import INFINITY
 from tests.sim.cluster import Cluster
 from tests.sim.sessions import Link
@@ -69,12 +68,11 @@ class Scene:
 def scene() -> Iterator[Scene]:
     with closing(Cluster(World(1), SPEC)) as cluster, closing(Scene(cluster)) as made:
         yield made
-    lib.nd_clock_set(0)
 
 
 def test_a_write_is_logged_only_in_its_term(scene: Scene) -> None:
     """A script waits at a leader that loses its group and regains it. Only the leader in between was asked about it.
-    It waits so long only behind scripts that use up each turn's time, and simulated turns take none."""
+    It waits so long only behind scripts that use up each turn's time."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scene.leader.turns, "_propose_batches", lambda now_us: None)
         scene.send("EVAL", "return redis.call('incr', KEYS[1])", 1, "n")
@@ -89,7 +87,7 @@ def test_a_write_is_logged_only_in_its_term(scene: Scene) -> None:
 
 def test_a_write_in_doubt_holds_back_its_clients_next_one(scene: Scene) -> None:
     """The first write is lost with its stream, and the second comes before the answer about it. If the second ran, the
-    first would have to be refused. The random clients send a pipeline in one piece, and accept refusals."""
+    first would have to be refused. The random clients accept refusals."""
     network = scene.cluster.network
     links = network.out_of(scene.sender.node)
     network.block(links)
@@ -133,3 +131,32 @@ def test_a_transaction_that_only_reads_waits_for_the_lease(scene: Scene) -> None
     assert not scene.take(1)
     network.release(network.into(leader.node))
     assert scene.replies(1) == [[b"1"]]
+
+
+def test_a_new_leader_does_not_tell_a_blocking_pop_that_its_list_is_empty(scene: Scene) -> None:
+    """The push is confirmed, but the new leader has not applied it yet."""
+    network = scene.cluster.network
+    network.hold([(scene.leader.node, scene.sender.node)])
+    scene.link.socket.sendall(encode("RPUSH", "jobs", "a"))
+    scene.sender.call()
+    scene.until(lambda: scene.third.logs[GROUP].last > scene.sender.logs[GROUP].last)
+    network.hold([(scene.leader.node, scene.third.node)])
+    assert scene.replies(1) == [1]
+    scene.leader.die()
+    scene.until(lambda: scene.cluster.leader(GROUP) is scene.third)
+    network.hold(network.into(scene.third.node))  # only Raft's messages
+    scene.step()  # the sender learns of the new leader
+    scene.send("BLPOP", "jobs", "0.01")
+    scene.step(3 * STEP_US)
+    network.release(network.into(scene.third.node))
+    assert scene.replies(1) == [[b"jobs", b"a"]]
+
+
+def test_a_blocking_pop_that_reaches_no_leader_gets_an_error(scene: Scene) -> None:
+    scene.send("RPUSH", "jobs", "a")
+    assert scene.replies(1) == [1]
+    scene.leader.die()
+    scene.third.die()
+    scene.step(30 * STEP_US)
+    scene.send("BLPOP", "jobs", "0.01")
+    assert str(scene.replies(1)[0]).startswith("DEADLINE")

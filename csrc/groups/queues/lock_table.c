@@ -126,6 +126,8 @@ bool blocks_commands(const nd_engine *e, uint32_t vshard)
     return e->locks->serves ? v->state != STATE_UNLOCKED : is_locked_or_has_waiters(v);
 }
 
+bool locks_hold_vshard(const nd_engine *e, uint32_t vshard) { return e->locks->v[vshard].state != STATE_UNLOCKED; }
+
 uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
 {
     const group *g = vshard_group(e, vshard);

@@ -78,6 +78,8 @@ void locks_on_replication_change(nd_engine *e, uint32_t group);
 void locks_forward_waiting(nd_engine *e, group *g);
 /* Call after a split has moved vShards, with their locks, from the parent group to the child. */
 void locks_on_group_split(nd_engine *e, uint32_t parent, uint32_t child);
+/* Whether a transaction may have committed writes to the vShard that are not applied here yet. */
+bool locks_hold_vshard(const nd_engine *e, uint32_t vshard);
 /* Returns the vShard whose lock the command must wait for, or ND_VSHARD_NONE. Call only while e->locked_n is not 0. */
 uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard);
 /* Whether a command that locks_blocking_vshard stops may run all the same: its keys do not conflict with those of the
