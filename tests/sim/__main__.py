@@ -1,5 +1,6 @@
 """`python -m tests.sim`: replay one seed, explore, or re-introduce old bugs. A replay ends in `trace digest: HEX`."""
 
+import fnmatch
 import random
 import sys
 
@@ -15,7 +16,7 @@ from tests.sim.swarm import swarm, varied
 
 @click.command()
 @click.option("--seed", type=int, help="Replays this one. The default is a random one, or 1 with --mutations.")
-@click.option("--spec", "name", type=click.Choice(specs.names()), help="With --swarm all by default, else `mixed`.")
+@click.option("--spec", "name", help="The default is `mixed`. --swarm takes a pattern, such as 'order-*', or runs all.")
 @click.option("--steps", type=int, default=0, help="Messages, ticks and disk completions under faults; 0: the spec's.")
 @click.option("--swarm", "minutes", type=float, default=0.0, help="Explore seeds and specs for so long, on one core.")
 @click.option("--varied", "vary", is_flag=True, help="With the part of the spec's faults that the swarm takes.")
@@ -31,11 +32,14 @@ def main(
         if unknown := [one for one in names if one not in MUTATIONS]:
             raise click.UsageError(f"no such mutation: {', '.join(unknown)}")
         sys.exit(0 if check_mutations(names, 1 if seed is None else seed) else 1)
+    matches = fnmatch.filter(specs.names(), name or ("*" if minutes else "mixed"))
+    if not matches or (len(matches) > 1 and not minutes):
+        raise click.UsageError(f"--spec must be one of {', '.join(specs.names())}")
     if minutes:
-        sys.exit(1 if swarm(minutes, seed, [name] if name else specs.names()) else 0)
+        sys.exit(1 if swarm(minutes, seed, matches) else 0)
     if seed is None:
         seed = random.SystemRandom().randrange(1 << 32)
-    spec = specs.load(name or "mixed")
+    spec = specs.load(matches[0])
     result = run(varied(spec, seed, frozenset(without)) if vary else spec, seed, steps)
     show(result)
     sys.exit(1 if result.failure else 0)

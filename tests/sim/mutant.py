@@ -17,6 +17,7 @@ from csrc import build_objects
 from tests.sim.mutation import Mutation
 
 NATIVE = "nodedb_node._native"
+UNCHANGED = Mutation("", (), ())
 ROOT = Path(__file__).resolve().parents[2]
 OBJECTS = build_objects.BUILD / "mutations"  # of the changed C files, kept for the next run
 
@@ -88,5 +89,9 @@ def load(name: str, mutation: Mutation) -> None:
     assert not sys.modules.keys() & {NATIVE, *(place for place, _, _ in mutation.edits)}, "imported too early"
     with tempfile.TemporaryDirectory(prefix="nodedb-mutation-") as directory:
         library = build(mutation, OBJECTS / name, Path(directory) / "_native.abi3.so")
-        sys.meta_path.insert(0, Finder(mutation, library))
-        importlib.import_module(NATIVE)
+        import_core(library, mutation)
+
+
+def import_core(library: Path | None, mutation: Mutation = UNCHANGED) -> None:
+    sys.meta_path.insert(0, Finder(mutation, library))
+    importlib.import_module(NATIVE)

@@ -4,8 +4,11 @@ from tests.sim.mutation import Mutation
 
 BATCH = "csrc/groups/log/batch.c"
 FORWARD = "csrc/groups/queues/forward.c"
+INTAKE = "csrc/groups/coordinator/intake.c"
+QUEUE = "csrc/groups/queues/forward_queue.c"
 READ = "csrc/groups/vshard/read.c"
 REFUSAL = "csrc/groups/refusal.c"
+WAIT_QUEUE = "csrc/waiting/wait_queue.c"
 
 ORDER_MUTATIONS: dict[str, Mutation] = {
     "reads-go-backward": Mutation(
@@ -53,5 +56,44 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         "a read behind a refused write runs before its connection's earlier write is applied",
         ("order-deadlines",),
         ((REFUSAL, "from ? last_proposed_batch_of_client(g, from) : NULL", "NULL"),),
+    ),
+    "overwritten-write-follows-later-ones": Mutation(
+        "a write that a new leader has discarded is sent again after its connection's later commands",
+        ("order-outages",),
+        ((FORWARD, "from->is_overtaken = true;", ";"),),
+    ),
+    "steps-count-as-pending": Mutation(
+        "the commit of a transaction's step lets a forwarded read pass its connection's write",
+        ("order-handovers",),
+        ((BATCH, ".is_counted = from != NULL,", ".is_counted = true,"),),
+    ),
+    "lock-waiter-joins-the-end": Mutation(
+        "a command that leaves a lock's queue is put behind its connection's later ones",
+        ("order-handovers",),
+        (
+            (
+                FORWARD,
+                "away forward_set_newer_aside(group *g)\n{",
+                "away forward_set_newer_aside(group *g) { return (away){0};",
+            ),
+        ),
+    ),
+    "script-passes-forwarded-script": Mutation(
+        "pipelined scripts change places when the coordinator changes",
+        ("order-handovers", "order-outages"),
+        (
+            (INTAKE, " && !it->follows_forwarded", ""),
+            (QUEUE, "(k->script_client && k->script_client == other->script_client)", "false"),
+        ),
+    ),
+    "stale-leader-says-empty": Mutation(
+        "a blocking pop times out on a list whose push a leader without a lease has not applied",
+        ("order-handovers",),
+        ((WAIT_QUEUE, "*all_try |= g && nd_clock_us() >= g->lease_us;", ""),),
+    ),
+    "locked-list-seems-empty": Mutation(
+        "a blocking pop times out on a list whose push is committed, but still under a lock",
+        ("order-handovers",),
+        ((WAIT_QUEUE, "e->blocking->is_locked(e, l->vshard)", "false"),),
     ),
 }
