@@ -22,7 +22,7 @@ static void move_or_run_read(nd_engine *e, batch *b, const op *o, origin *from, 
 {
     const vshard_request req = batch_request_of(e, b, o);
     if (earlier)
-        defer_read(e, earlier, &req, from, b->read_stamp);
+        defer_read(e, earlier, &req, from, o->arrival_stamp);
     else
         run_read(e, b, o);
 }

@@ -33,6 +33,12 @@ static void commit_entry(scene *s, uint64_t index)
     ND_ASSERT(nd_engine_commit(s->engine, &(nd_commit){s->group, index, index}, 1, now_us) >= 0);
 }
 
+static void let_a_second_pass(scene *s)
+{
+    now_us += 1000000;
+    turn(&s->nodes.nodes[0], 0);
+}
+
 static void expect(scene *s, const char *text)
 {
     s->nodes.nodes[0].more = true;
@@ -98,10 +104,27 @@ static void a_former_leader_expires_no_key_for_a_waiting_read(scene *s)
 {
     propose_text(s, &s->own, "SET n a PX 500\r\nGET n\r\n", 1);
     lead(&s->nodes, 2);
-    now_us += 1000000;
-    turn(&s->nodes.nodes[0], 0);
+    let_a_second_pass(s);
     commit_entry(s, 1);
     expect(s, "+OK\r\n$1\r\na\r\n");
+}
+
+static void a_key_does_not_expire_for_a_read_before_the_write_that_keeps_it(scene *s)
+{
+    propose_text(s, &s->own, "SET n a PX 500\r\nGET n\r\nSET n b XX\r\nGET n\r\n", 1);
+    let_a_second_pass(s);
+    commit_entry(s, 1);
+    expect(s, "+OK\r\n$1\r\na\r\n+OK\r\n$1\r\nb\r\n");
+}
+
+static void each_waiting_read_has_the_time_of_its_arrival(scene *s)
+{
+    propose_text(s, &s->own, "SET n a PX 500\r\nGET n\r\n", 1);
+    let_a_second_pass(s);
+    send_text(s, &s->own, "GET n\r\n");
+    lead(&s->nodes, 2);
+    commit_entry(s, 1);
+    expect(s, "+OK\r\n$1\r\na\r\n$-1\r\n");
 }
 
 static void a_read_behind_a_refused_write_sees_the_write_before_that(scene *s)
@@ -211,6 +234,8 @@ int main(void)
     run_test(a_read_does_not_see_a_later_write_after_a_handover);
     run_test(a_read_that_arrives_without_a_lease_goes_to_the_next_leader);
     run_test(a_former_leader_expires_no_key_for_a_waiting_read);
+    run_test(a_key_does_not_expire_for_a_read_before_the_write_that_keeps_it);
+    run_test(each_waiting_read_has_the_time_of_its_arrival);
     run_test(a_read_behind_a_refused_write_sees_the_write_before_that);
     run_test(a_read_does_not_see_a_later_write_after_a_snapshot);
     run_test(an_overwritten_write_does_not_follow_a_forwarded_one);

@@ -27,7 +27,7 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
             (
                 READ,
                 "    answer_read(e, &req);\n",
-                "if (g && !holds_leader_lease(g) && b->read_stamp > b->stamp) forward_to_new_leader(e, g, &req);"
+                "if (!holds_leader_lease(g) && o->arrival_stamp > b->stamp) forward_to_new_leader(e, g, &req);"
                 "else answer_read(e, &req);",
             ),
             (READ, '#include "groups/rows/run.h"', '#include "groups/rows/run.h"\n#include "groups/queues/forward.h"'),

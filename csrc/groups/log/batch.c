@@ -55,7 +55,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
     b->index = 0;
     b->term = e->groups[number].shared ? e->groups[number].term : 0;
     b->n_ops = b->commands = 0;
-    b->grows = b->read_stamp = 0;
+    b->grows = 0;
     b->needs_space = b->is_part = b->joined = b->splits = false;
     b->txns = NULL;
     b->beside = NULL;
@@ -311,7 +311,7 @@ void defer_read(nd_engine *e, batch *b, const vshard_request *req, origin *from,
     op *o = batch_add_op(b);
     *o = (op){.to = *req->to, .read = true, .is_counted = true, .vshard = (uint16_t)req->vshard, .row = req->row};
     o->offset = log_append_command(&b->reads, req->row->id, (uint16_t)req->vshard, req->argv, req->argc, size);
-    b->read_stamp = stamp > b->read_stamp ? stamp : b->read_stamp;
+    o->arrival_stamp = stamp;
     count_pending_command(from, req->vshard);
     e->deferred_bytes += size;
     e->pending++;

@@ -18,6 +18,7 @@ typedef struct op {
     uint16_t vshard;
     uint32_t offset;
     const nd_cmdrow *row;
+    uint64_t arrival_stamp; /* of a read; this replica had the lease then */
 } op;
 
 struct batch {
@@ -29,7 +30,6 @@ struct batch {
     bytes entry;     /* the encoded log entry: header and commands */
     bytes trailer;   /* its items, until the entry is complete (trailer.h) */
     bytes reads;
-    uint64_t read_stamp; /* when the last of those arrived; this replica had the lease then */
     op *ops;
     uint32_t n_ops, cap_ops;
     uint32_t commands;

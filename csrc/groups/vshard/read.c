@@ -32,11 +32,10 @@ void run_read(nd_engine *e, batch *b, const op *o)
     const vshard_request req = batch_request_of(e, b, o);
     if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_queue_behind_earlier(e, &req))
         return;
-    const group *g = replicated_group_of(e, o->vshard);
+    const group *g = vshard_group(e, o->vshard);
     const uint64_t stamp = e->stamp;
-    /* Another leader may have extended the key's lifetime since, so use a time at which this replica led. */
-    if (g && !holds_leader_lease(g))
-        e->stamp = (int64_t)(b->read_stamp >> 16) > g->now_ms ? b->read_stamp : (uint64_t)g->now_ms << 16;
+    /* By the present time, a key could seem expired whose lifetime a later write or another leader has extended. */
+    e->stamp = (int64_t)(o->arrival_stamp >> 16) >= g->now_ms ? o->arrival_stamp : (uint64_t)g->now_ms << 16;
     answer_read(e, &req);
     e->stamp = stamp;
 }
