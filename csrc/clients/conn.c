@@ -710,9 +710,10 @@ static bool idle_timeout_elapsed(const nd_engine *e, const conn *c)
            (c->watch_out || !queued_socket_bytes(c, SIOCINQ)); /* input may have arrived during a long turn */
 }
 
+/* During a stop, nd_engine_dismiss decides that. */
 static bool linger_is_over(const nd_engine *e, const conn *c)
 {
-    return c->left_us && e->now_us - c->left_us > e->waits.timeouts.command_ms * 1000ull;
+    return c->left_us && !e->leaving && e->now_us - c->left_us > e->waits.timeouts.command_ms * 1000ull;
 }
 
 void conn_check_deadlines(nd_engine *e, conn *c)

@@ -24,6 +24,17 @@ static void ends_on_time(worker *ws, client *c, const char *reply)
     expect(ws, c, reply);
 }
 
+/* The stop has its own time limit. A reset before that would cost a slow reader its replies. */
+static void a_connection_lingers_as_long_as_the_stop_lasts(nd_engine *e)
+{
+    nd_engine_begin_drain(e);
+    ND_ASSERT(nd_engine_dismiss(e, ND_DISMISS_CLIENTS, now_us) == 1);
+    nd_engine_flush(e, now_us);
+    now_us += 2000ull * e->cfg.deadline_ms;
+    nd_engine_check_timeouts(e, now_us);
+    ND_ASSERT(e->conns_open == 1);
+}
+
 int main(void)
 {
     worker ws[WORKERS];
@@ -39,6 +50,7 @@ int main(void)
     lines(&c, "SET %s v\r\n", keys[0][0]);
     ends_on_time(ws, &c, "+OK\r\n");
 
+    a_connection_lingers_as_long_as_the_stop_lasts(ws[0].engine);
     client_end(&c);
     end_both(ws);
     return 0;

@@ -112,3 +112,12 @@ def test_only_a_worker_that_stops_alone_leaves_the_others(worker):
 def test_a_stuck_client_leaves_time_to_tell_the_other_nodes(worker):
     worker.now_us = 5 * SECOND_US
     assert worker.last_step() == "other nodes"
+
+
+def test_a_follower_whose_log_is_always_busy_closes_its_lane(worker):
+    worker.finish_own_work()
+    worker.barrier_of_others = Barrier.IDLE
+    worker.shutdown.log.busy = True
+    assert worker.last_step() == "lane"
+    worker.shutdown.log.busy = False
+    assert worker.last_step() == "exit"

@@ -101,7 +101,8 @@ class Shutdown:
         if (lane := self.link.lane) is not None:
             is_overdue = after(LANE_DRAIN_US)  # a hung peer must not delay the exit
             lane.drain()
-            yield lambda: (lane.drained or is_overdue()) and self._is_idle()
+            yield lambda: lane.drained or is_overdue()
+        yield lambda: self._is_idle() and not self.log.busy  # last, since a follower's log may never rest before
         self.turns.flush(now_us())
         self.loop.stop()
 
@@ -154,7 +155,7 @@ class Shutdown:
         return not self.barriers.is_node_stopping and self._has_lasted(SIGNAL_US)
 
     def _is_idle(self) -> bool:
-        return not (self.engine.pending() or self.log.busy or self._awaits_leader_transfer())
+        return not (self.engine.pending() or self._awaits_leader_transfer())
 
     def _awaits_leader_transfer(self) -> bool:
         """Whether this worker still leads groups that another node can take over before the deadline."""
