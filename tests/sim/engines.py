@@ -1,7 +1,7 @@
 """A simulated process that serves clients with the node's own engine: their connections, the rows, and transactions
 over several groups; its turns are the worker's (workers/shard/turn.py), on the log that the simulator has.
 
-What differs from a worker: its groups' logs are never compacted, so a new life and a new member begin with empty rows.
+What differs from a worker: logs are never compacted, and a new life or member begins with empty rows, not a checkpoint.
 A new life makes the children of splits again from their parents' logs.
 Invariants: the engine knows no time but the simulated one, and is told who leads a group before any message leaves that
 lets another be elected. After a lock nothing but the slice of its transaction changes its keys (lock_rules.py).

@@ -20,17 +20,35 @@ from tests.sim.world import Violation, World
 ROOT = Path(__file__).resolve().parents[2]
 STEPS = 12_000
 TRANSACTION_STEPS = 16_000  # their clients wait for the outcome in a failover, and so send fewer requests
+ORDER_SPECS = [name for name in specs.names() if name.startswith("order-")]
+ORDER_STEPS = 6_000
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", specs.names())
 def test_a_run_of_every_spec(name: str) -> None:
     seed, steps = (7, TRANSACTION_STEPS) if specs.load(name).transactions else (SEED, STEPS)  # `--swarm` tries others
+    steps = ORDER_STEPS if name in ORDER_SPECS else steps
     print(f"python -m tests.sim --spec {name} --seed {seed} --steps {steps}")
     result = run(specs.load(name), seed, steps)
     assert not result.failure
     assert result.operations > 100
     assert not result.undecided
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ORDER_SPECS)
+@pytest.mark.parametrize("seed", range(SEED, SEED + 8))
+def test_a_short_swarm_of_pipelines(name: str, seed: int) -> None:
+    print(f"python -m tests.sim --spec {name} --seed {seed} --steps {ORDER_STEPS} --varied")
+    assert not run(varied(specs.load(name), seed), seed, ORDER_STEPS).failure
+
+
+@pytest.mark.slow
+def test_a_run_with_two_workers_and_cold_rows_repeats_exactly() -> None:
+    first, second = (run(specs.load("order-deadlines"), 14, 3_000) for _ in range(2))
+    assert first.faults["store.fetched"]
+    assert first.digest == second.digest
 
 
 @pytest.mark.slow
