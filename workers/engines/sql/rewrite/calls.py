@@ -89,9 +89,21 @@ class CallRewriter:
             self.read_literal(one, kind)
         return kind
 
+    def read_alternative(self, node: Node, kind: SqlType) -> None:
+        """Reads a string that may become a result. Beside char(n), its type remembers how it was written."""
+        length = int(kind.modifiers or 0) if kind.is_padded and not kind.dimensions else 0
+        written = None
+        if length and not self.is_stored and is_string_constant(node) and self._type_of(node) == UNTYPED:
+            written = inspect_constant(node, lambda text: None if len(text) == length else text)
+        self.read_literal(node, kind)
+        if written is not None:
+            node[BOUND] = SqlType(kind.base, kind.modifiers, constants=(written,))
+
     def unify(self, values: Sequence[Node]) -> SqlType:
         """Gives values one type, in which numerics keep their places and enums their order."""
-        kind = self.read_literals(values)
+        kind = self.binder.common_type(map(self._type_of, values))
+        for one in values:
+            self.read_alternative(one, kind)
         if wanted := kind if kind.is_enum else wide_common_type(map(self._type_of, values)):
             for one in values:
                 replace_node(one, cast_to(one, wanted))

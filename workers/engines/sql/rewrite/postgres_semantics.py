@@ -64,8 +64,10 @@ from workers.engines.sql.rewrite.ordering import (
     sort_distinct_values,
     sort_key,
 )
+from workers.engines.sql.rewrite.padding import pad_in_query
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
 from workers.engines.sql.rewrite.select_parts import is_volatile_call
+from workers.engines.sql.rewrite.signatures import common_type
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
     BOOLEAN,
@@ -128,6 +130,7 @@ class Rewriter:
         """Binds the outermost query. Its client gets rows as their text."""
         self._root = query
         kinds = [kind for _, kind in self.bind_query(query, Scope({}))]
+        pad_in_query(query)
         families = [
             ("texts" if one.dimensions else "printed") if SqlType(one.base).family is Family.ROW else ""
             for one in kinds
@@ -213,11 +216,15 @@ class Rewriter:
         kinds = [[kind for _, kind in same] for same in zip(*parts, strict=True)]
         common = [wide_common_type(same) or self._binder.common_type(same) for same in kinds]
         for part in query["children"]:
-            for item, kind in zip(items := part.get("select_list", ()), common, strict=False):
+            items = part.get("select_list", ())
+            for item, kind, same in zip(items, common, kinds, strict=False):
                 if len(items) == len(common) and self._type_of(item) == UNTYPED and kind.is_definite:
-                    self.calls.read_literal(item, kind)
+                    self.calls.read_alternative(item, kind)
+                    if self._type_of(item).has_constants:
+                        same.append(item[BOUND])
                     replace_node(item, cast_to(item, kind) if self._type_of(item) == UNTYPED else item)
             _cast_columns(part, [*map(wide_common_type, kinds)], cast_to)
+        common = [common_type(same) if kind.is_padded else kind for kind, same in zip(common, kinds, strict=True)]
         return tuple((name, kind) for (name, _), kind in zip(parts[0], common, strict=True))
 
     def _bind_recursion(self, query: Node, scope: Scope) -> Columns:

@@ -8,6 +8,8 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from msgspec import structs
+
 from workers.engines.sql.rewrite.signature_table import SIGNATURES
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
@@ -75,6 +77,9 @@ def common_type(kinds: Iterable[SqlType]) -> SqlType:
     known = {*kinds} - {UNTYPED} or {UNTYPED}
     if len(known) == 1:
         return known.pop()
+    if len({(kind.base, kind.modifiers, kind.bounds) for kind in known}) == 1:
+        constants = sorted({text for kind in known for text in kind.constants})
+        return structs.replace(known.pop(), constants=tuple(constants))
     if all(kind.is_padded and not kind.dimensions for kind in known):
         return BPCHAR
     return max(known, key=NUMBERS.index) if known <= {*NUMBERS} else UNRESOLVED

@@ -63,6 +63,7 @@ class SqlType(Struct, frozen=True, order=True, array_like=True, gc=False):
     base: str  # "DECIMAL"
     modifiers: str = ""  # "(10,2)"; also an enum's labels, a row's fields, or the length of char(n)
     bounds: str = ""  # "[]" for each dimension; duckdb's own arrays have a size there
+    constants: tuple[str, ...] = ()  # the strings that are mixed with values of char(n); see padding.py
 
     def __str__(self) -> str:
         return self.base + self.modifiers + self.bounds
@@ -107,6 +108,10 @@ class SqlType(Struct, frozen=True, order=True, array_like=True, gc=False):
     def is_padded(self) -> bool:
         """Whether it is char(n), or an array of that."""
         return self.base == column_types.CHAR
+
+    @property
+    def has_constants(self) -> bool:
+        return bool(self.constants) and not self.bounds
 
     @property
     def is_date_or_time(self) -> bool:

@@ -39,6 +39,7 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
 )
 from workers.engines.sql.rewrite.binder import UNNAMED
+from workers.engines.sql.rewrite.padding import pad_in_result
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
 from workers.engines.sql.rewrite.sql_type import (
     INET,
@@ -87,6 +88,9 @@ class PreparedQuery(NamedTuple):
             names[: len(self.first_names)] = self.first_names
             names[len(names) - len(self.last_names) :] = self.last_names
         if not self.explain and len(self.types) == len(names):
+            for place, kind in enumerate(self.types):
+                if kind.has_constants and kind.modifiers and result.field(place).type == pa.string():
+                    result = result.set_column(place, result.field(place), pad_in_result(result.column(place), kind))
             result = with_declared_types(result, [*map(_declared_type, self.types, result.schema.types)])
             for place, kind in enumerate(self.types):
                 if kind.is_enum or str(kind) == VARCHARS:
@@ -96,6 +100,8 @@ class PreparedQuery(NamedTuple):
 
 
 def _declared_type(kind: SqlType, held: pa.DataType) -> pa.DataType | None:
+    if kind.has_constants and held == pa.string():
+        return pa.opaque(held, kind.base, "")
     is_declared = (kind in (JSONB, INET) or (kind.is_padded and kind.modifiers)) and held in (pa.string(), pa.json_())
     return pa.opaque(pa.string(), str(kind), "") if is_declared else None
 

@@ -71,6 +71,12 @@ def extension_type_name(kind: pa.DataType) -> str:
     return str(kind.type_name) if isinstance(kind, pa.OpaqueType) else JSON if isinstance(kind, pa.JsonType) else ""
 
 
+def unpadded_texts(column: pa.Array | pa.ChunkedArray) -> pa.Array | pa.ChunkedArray:
+    """The texts in a column of a declared type. Only char without a length holds its padding."""
+    texts = column.cast(column.type.storage_type)
+    return pc.utf8_rtrim(texts, " ") if extension_type_name(column.type) == CHAR else texts
+
+
 def as_extension_type(column: Any, kind: pa.DataType) -> Any:
     """Converts an array to an extension type. For any other type the array is returned unchanged."""
     if column.type == kind or not (is_extension_type(kind) or kind == UUIDS):
@@ -100,7 +106,7 @@ def as_input_table(rows: pa.Table, names: Sequence[str]) -> pa.Table:
     fields, columns = list[pa.Field](), list[pa.Array]()
     for name, field, column in zip(names, rows.schema, rows.columns, strict=True):
         if declared := extension_type_name(field.type):
-            column = as_extension_type(column, pa.json_()) if declared in (JSON, JSONB) else column.cast(pa.string())
+            column = as_extension_type(column, pa.json_()) if declared in (JSON, JSONB) else unpadded_texts(column)
         fields.append(pa.field(name, column.type, metadata={DECLARED: declared} if declared else field.metadata))
         columns.append(column)
     return pa.Table.from_arrays(columns, schema=pa.schema(fields))

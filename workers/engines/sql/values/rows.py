@@ -102,7 +102,7 @@ def _encode_extension(column: pa.Array, binary: bool) -> pa.Array:
         return _encode_each_value(values, lambda text: b"\1" * binary + jsonb_text(text).encode())
     if name == INET and binary:
         return _encode_each_value(values, lambda text: parse_address(text).binary)
-    if name.startswith(CHAR):
+    if name.startswith(CHAR) and name != CHAR:
         values = pc.utf8_rpad(values, int(name.removeprefix(CHAR)))
     return values.cast(pa.binary()) if name or binary else _encode_each_value(column, lambda value: str(value).encode())
 

@@ -20,7 +20,7 @@ from workers.engines.sql.schema.times import round_timestamp
 from workers.engines.sql.values import assignment, documents
 from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, convert_texts
 from workers.engines.sql.values.parameters import format_array, parse_array
-from workers.engines.sql.values.result_types import extension_type_name
+from workers.engines.sql.values.result_types import extension_type_name, unpadded_texts
 from workers.engines.sql.values.rows import encode_column, shortest_float_texts
 from workers.engines.sql.values.scalars import MOMENT, READERS, ZONED, UnsupportedByPlan, normalize_text
 from workers.engines.sql.wire import Dialect
@@ -34,7 +34,7 @@ WITHOUT_ZONE = re.compile(MOMENT)
 def column_values_as_text(values: pa.Array | pa.ChunkedArray) -> Texts:
     """The values of a query's column, as text."""
     whole = values.combine_chunks() if isinstance(values, pa.ChunkedArray) else values
-    whole = whole.storage if extension_type_name(whole.type) else whole  # char(n) loses its padding
+    whole = unpadded_texts(whole) if extension_type_name(whole.type) else whole
     text = whole if pa.types.is_boolean(whole.type) else encode_column(whole, False)
     return list(text.cast(pa.string()).to_pylist())
 
