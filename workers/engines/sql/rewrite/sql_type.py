@@ -150,7 +150,7 @@ class SqlType(Struct, frozen=True, order=True, array_like=True, gc=False):
 def parse_type(name: str) -> SqlType:
     parts = NAME.fullmatch(name)
     assert parts is not None
-    return SqlType(*parts.groups())
+    return SqlType(parts[1], parts[2], parts[3])
 
 
 def decimal_type(precision: int, scale: int) -> SqlType:
