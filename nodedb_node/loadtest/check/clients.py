@@ -23,8 +23,9 @@ from nodedb_node.loadtest.server import Door
 
 SLOTS_USED = 6  # by the pipelines; so few make the clients meet
 BURSTS = 200  # for each connection
-BURST_SIZES = (1, 3, 12)
-DEPTHS = (1, 10, 60)
+BURST_SIZES = (1, 1, 3, 12)
+DEPTHS = (1, 3, 10, 60)
+PAUSE_SHARE = 0.5  # other bursts follow a reply at once, while the next commands are still under way
 RETRY_S = 0.1
 EXAMPLES_MAX = 3  # for each kind of fault
 DELETED_AT_ONCE = 100
@@ -139,7 +140,7 @@ class CheckingClients:
             for _ in range(BURSTS):
                 session.send(pipeline.draw(rng.randint(1, burst_size)))
                 _check_replies(session, pipeline, depth)
-                if not session.is_connected or self._pause(rng):
+                if not session.is_connected or (rng.random() < PAUSE_SHARE and self._pause(rng)):
                     break
             _check_replies(session, pipeline, 0)
             if pipeline.private_keys and session.errors.total() == errors_before:  # else a write may still come
