@@ -88,8 +88,9 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     ),
     "stale-leader-says-empty": Mutation(
         "a blocking pop times out on a list whose push a leader without a lease has not applied",
-        ("order-handovers",),
+        (),
         ((WAIT_QUEUE, "*all_try |= g && nd_clock_us() >= g->lease_us;", ""),),
+        "tests/sim/test_histories.py",
     ),
     "locked-list-seems-empty": Mutation(
         "a blocking pop times out on a list whose push is committed, but still under a lock",

@@ -6,7 +6,7 @@ from typing import Any
 
 from nodedb_node import client as node_client
 from nodedb_node.loadtest.check.outcomes import UnexpectedError, Violation, reject_unexpected_error
-from nodedb_node.loadtest.check.pipelines import Pipeline, draw_mix
+from nodedb_node.loadtest.check.pipelines import Mix, Pipeline, draw_mix
 from tests.sim.checkers import require
 from tests.sim.programs import beside
 from tests.sim.sessions import Link
@@ -14,7 +14,10 @@ from tools.support.wire import ErrorReply, encode
 
 GAPS_US = (2_000, 10_000, 40_000, 200_000)
 BURSTS = (1, 1, 3, 12)
-DEPTHS = (3, 10, 60)
+DEPTHS = (2, 3, 10, 60)
+PATIENCES_US = (150_000, 400_000, 60_000_000)  # a client sends no more after so long without a reply
+PLAIN_SHARE = 0.4  # of the connections; they never wait for themselves, whatever the mix of the others
+PLAIN_VERBS = [("string", "GET"), ("string", "INCRBY")]
 
 
 def with_client_errors(reply: Any) -> Any:
@@ -24,7 +27,7 @@ def with_client_errors(reply: Any) -> Any:
 
 
 class PipelineClients:
-    """All such clients of a run, which share one mix; a workload like those of workloads.py."""
+    """All such clients of a run, most of which share one mix; a workload like those of workloads.py."""
 
     undecided = 0
 
@@ -63,6 +66,8 @@ class PipelineClient:
         self.gap_us = self.world.rng.choice(GAPS_US)
         self.burst = self.world.rng.choice(BURSTS)
         self.depth = self.world.rng.choice(DEPTHS)
+        self.patience_us = self.world.rng.choice(PATIENCES_US)
+        self.progress_us = 0
 
     @property
     def busy(self) -> bool:
@@ -72,9 +77,12 @@ class PipelineClient:
         if self.workload.stopped:
             return
         self.world.after(self.world.between(1, self.gap_us * self.burst), self.tick)
+        if not self.busy:
+            self.progress_us = self.world.now_us
+        is_patient = self.world.now_us - self.progress_us < self.patience_us
         if self.link is None:
             self._connect()
-        elif self.process.alive and len(self.pipeline.unanswered) < self.depth:
+        elif self.process.alive and is_patient and len(self.pipeline.unanswered) < self.depth:
             commands = self.pipeline.draw(self.world.between(1, self.burst))
             self.cluster.client_messages += 1
             self.link.socket.sendall(b"".join(encode(*words) for words in commands))
@@ -85,7 +93,10 @@ class PipelineClient:
         self.process = self.cluster.process(self.world.rng.choice(self.cluster.nodes), self.cluster.any_worker())
         if self.process.alive:
             name = f"c{next(workload.connection_numbers)}n{self.process.node}"
-            self.pipeline = Pipeline(name, self.world.rng, workload.mix, workload.counters)
+            mix = workload.mix
+            if self.world.chance(PLAIN_SHARE):
+                mix = Mix(["plain"], PLAIN_VERBS, [self.world.rng.choice(mix.anchors)])
+            self.pipeline = Pipeline(name, self.world.rng, mix, workload.counters)
             self.link = Link(self.process.address)
             self.process.come(self)
 
@@ -95,6 +106,7 @@ class PipelineClient:
         self.process.poll_sockets()  # there is room for more of a large reply
         while replies := self.link.take(1):
             (reply,) = replies
+            self.progress_us = self.world.now_us
             self._check(with_client_errors(reply))
             if not isinstance(reply, ErrorReply):
                 self.workload.histories["replies"].append(reply)

@@ -22,13 +22,14 @@ STEPS = 12_000
 TRANSACTION_STEPS = 16_000  # their clients wait for the outcome in a failover, and so send fewer requests
 ORDER_SPECS = [name for name in specs.names() if name.startswith("order-")]
 ORDER_STEPS = 6_000
+STEPS_BY_SPEC = {"successors": 24_000} | dict.fromkeys(ORDER_SPECS, ORDER_STEPS)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", specs.names())
 def test_a_run_of_every_spec(name: str) -> None:
     seed, steps = (7, TRANSACTION_STEPS) if specs.load(name).transactions else (SEED, STEPS)  # `--swarm` tries others
-    steps = ORDER_STEPS if name in ORDER_SPECS else steps
+    steps = STEPS_BY_SPEC.get(name, steps)
     print(f"python -m tests.sim --spec {name} --seed {seed} --steps {steps}")
     result = run(specs.load(name), seed, steps)
     assert not result.failure
