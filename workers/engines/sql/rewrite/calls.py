@@ -102,8 +102,8 @@ class CallRewriter:
     def unify(self, values: Sequence[Node]) -> SqlType:
         """Gives values one type, in which numerics keep their places and enums their order."""
         kind = self.binder.common_type(map(self._type_of, values))
-        for one in values:
-            self.read_alternative(one, kind)
+        for value in values:
+            self.read_alternative(value, kind)
         if wanted := kind if kind.is_enum else wide_common_type(map(self._type_of, values)):
             for one in values:
                 replace_node(one, cast_to(one, wanted))
