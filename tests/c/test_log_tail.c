@@ -104,8 +104,8 @@ static void members_are_sent_what_is_applied_here(void)
     end_both(ws);
 }
 
-/* Its commands are decided when the other entry is applied, not before: a later leader might still have committed the batch. The
- * newest of a client is done again, by whoever leads now; it is told of those before, as they would come too late. */
+/* Its commands are decided when the other entry is applied, not before: a later leader might still have committed the batch.
+ * They then run again in their order, at whoever leads now. */
 static void a_batch_that_was_overwritten_is_decided_at_its_index(void)
 {
     worker ws[WORKERS];
@@ -114,7 +114,7 @@ static void a_batch_that_was_overwritten_is_decided_at_its_index(void)
     uint32_t group = group_of(key);
     lead(&ws[0], group, 1);
     client c = connect_to(&ws[0]);
-    propose(&ws[0], &c, key, "lost", 1, 1);
+    propose(&ws[0], &c, key, "first", 1, 1);
     propose(&ws[0], &c, key, "last", 2, 1);
     nd_engine_cache_entry(ws[0].engine, group, 1, 2, ND_WAL_NOOP, (const uint8_t *)"",
                           0); /* a leader's first entry has no commands */
@@ -122,10 +122,9 @@ static void a_batch_that_was_overwritten_is_decided_at_its_index(void)
     listen_only(&ws[0], &c);
     ND_ASSERT(c.in_len == 0);
     apply(&ws[0], group, 1, 1);
-    heard(&ws[0], &c, "-DEPOSED\r\n");
     log_next(&ws[0], group, 2, 2);
     apply(&ws[0], group, 2, 2);
-    heard(&ws[0], &c, "+OK\r\n");
+    heard(&ws[0], &c, "+OK\r\n+OK\r\n");
     say(&c, "get", key, NULL, 0);
     heard(&ws[0], &c, "$4\r\nlast\r\n");
     client_end(&c);
@@ -179,7 +178,8 @@ static void commands_that_the_log_returns_keep_their_order(void)
         ND_ASSERT(nd_engine_on_batches_proposed(ws[0].engine, n) == n);
         all += n;
     }
-    ND_ASSERT(all == 3 && !nd_engine_forwarding_resumed(ws[0].engine));
+    ND_ASSERT(all > 0 && all < 3); /* the batches that were not offered yet return with the others */
+    ND_ASSERT(!nd_engine_forwarding_resumed(ws[0].engine));
     ND_ASSERT(c.in_len == 0);
     nd_engine_set_role(ws[0].engine, group, 1, UINT64_MAX, 2, 1);
     ND_ASSERT(nd_engine_forwarding_resumed(ws[0].engine));
