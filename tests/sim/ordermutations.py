@@ -94,7 +94,8 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     ),
     "locked-list-seems-empty": Mutation(
         "a blocking pop times out on a list whose push is committed, but still under a lock",
-        ("order-handovers",),
+        (),
         ((WAIT_QUEUE, "e->blocking->is_locked(e, l->vshard)", "false"),),
+        "tests/sim/test_histories.py",
     ),
 }

@@ -5,13 +5,16 @@ from contextlib import closing
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from nodedb_node.raft.quorum import INFINITY
+from nodedb_node.routing.table import vshard_of_slot
 from tests.sim.cluster import Cluster
+from tests.sim.programs import names
 from tests.sim.sessions import Link
 from tests.sim.spec import ClusterShape, Spec, TransactionShape
 from tests.sim.world import World
-from tools.support.wire import Reply, encode
+from tools.support.wire import Reply, encode, slot
 
 SPEC = Spec(cluster=ClusterShape(checkpoint_entries=1 << 30), transactions=TransactionShape(deadline_ms=60_000))
 GROUP = 1
@@ -19,7 +22,7 @@ STEP_US = 100_000  # enough for any message to arrive, and too short for an elec
 
 
 class Scene:
-    """Three nodes with one group, and a client at the follower `sender`."""
+    """Three nodes, and a client at `sender`, which is a follower in GROUP."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -160,3 +163,21 @@ def test_a_blocking_pop_that_reaches_no_leader_gets_an_error(scene: Scene) -> No
     scene.step(30 * STEP_US)
     scene.send("BLPOP", "jobs", "0.01")
     assert str(scene.replies(1)[0]).startswith("DEADLINE")
+
+
+def test_a_blocking_pop_waits_for_the_transaction_that_has_locked_its_list() -> None:
+    """Its client may already have seen the transaction's write in the other group."""
+    spec = replace(SPEC, cluster=replace(SPEC.cluster, groups=2))
+    flag, jobs = names("key", 2, 2)
+    with closing(Cluster(World(1), spec)) as cluster, closing(Scene(cluster)) as scene:
+        cluster.vshards.append(vshard_of_slot(slot(jobs.encode())))
+        leader = scene.until(lambda: cluster.leader(GROUP + 1))
+        with closing(Link(scene.sender.address)) as producer:
+            producer.send(("MULTI",), ("SET", flag, 1), ("RPUSH", jobs, "a"), ("EXEC",))
+            scene.sender.call()
+            scene.until(leader.stores[GROUP + 1].locked)
+            cluster.network.hold(cluster.network.into(leader.node))  # only Raft's messages
+            scene.send("BLPOP", jobs, "0.01")
+            scene.step(2 * STEP_US)
+            cluster.network.release(cluster.network.into(leader.node))
+            assert scene.replies(1) == [[jobs.encode(), b"a"]]
