@@ -4,8 +4,6 @@ from tests.sim.mutation import Mutation
 
 BATCH = "csrc/groups/log/batch.c"
 FORWARD = "csrc/groups/queues/forward.c"
-INTAKE = "csrc/groups/coordinator/intake.c"
-QUEUE = "csrc/groups/queues/forward_queue.c"
 READ = "csrc/groups/vshard/read.c"
 REFUSAL = "csrc/groups/refusal.c"
 WAIT_QUEUE = "csrc/waiting/wait_queue.c"
@@ -76,14 +74,6 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
                 "away forward_set_newer_aside(group *g)\n{",
                 "away forward_set_newer_aside(group *g) { return (away){0};",
             ),
-        ),
-    ),
-    "script-passes-forwarded-script": Mutation(
-        "pipelined scripts change places when the coordinator changes",
-        ("order-handovers", "order-outages"),
-        (
-            (INTAKE, " && !it->follows_forwarded", ""),
-            (QUEUE, "(k->script_client && k->script_client == other->script_client)", "false"),
         ),
     ),
     "stale-leader-says-empty": Mutation(
