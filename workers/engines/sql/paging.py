@@ -16,14 +16,14 @@ from workers.engines.sql.parse.around_queries import parse_declare, parse_fetch
 from workers.engines.sql.parse.postgres import parse
 from workers.engines.sql.parse.scanner import QUERY_STARTS
 from workers.engines.sql.run.cancellation import silence_errors
+from workers.engines.sql.run.exchange import STREAM_LIFE_MS
 from workers.engines.sql.run.execute import QUERIES_MAX
 from workers.engines.sql.session.queries import TIMED_OUT
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import StatementResult
 
-CURSORS_MAX = QUERIES_MAX // 2  # per process; each cursor occupies a query thread
+CURSORS_MAX = QUERIES_MAX // 2  # per process; each cursor occupies a thread and a snapshot
 IDLE_S = 60
-LIFE_MS = 3_600_000
 PAGE_BYTES = 4 << 20
 COUNT_MAX = 999_999_999  # FETCH ALL is refused, because one page may not hold all rows
 LATE_MAX = 4  # consecutive FETCH timeouts that a cursor survives
@@ -42,7 +42,7 @@ class _Cursor:
         self._ended = False
         self.late = 0
         self.lock = asyncio.Lock()
-        session.timeout_max_ms, session.take = LIFE_MS, self._batches.put
+        session.timeout_max_ms, session.take = STREAM_LIFE_MS, self._batches.put
         self._work = silence_errors(asyncio.create_task(self._run(session, query)))
 
     async def _run(self, session: Session, query: str) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 import pyarrow as pa
@@ -91,19 +91,20 @@ class CopyFormat:
             cell = _ESCAPE.sub(_decode_escape, cell)
         return cell.decode()
 
-    def copy_data_messages(self, table: pa.Table) -> Iterator[bytes]:
-        """Yields batches of CopyData messages, one message for each row."""
-        if self.is_binary:
-            yield from _binary_messages(table)
-            return
-        if self.header:
-            yield self._row_message([name.encode() for name in table.column_names])
-        for batch in table.to_batches(ROWS):
-            columns = [encode_column(column, False).to_pylist() for column in batch.columns]
-            yield b"".join(map(self._row_message, zip(*columns, strict=True)))
+    def header_line(self, names: Sequence[str]) -> bytes:
+        return self._delimiter.join(self._format_cell(name.encode()) for name in names) + b"\n"
 
-    def _row_message(self, row: Sequence[bytes | None]) -> bytes:
-        return wire.message(b"d", self._delimiter.join(map(self._format_cell, row)) + b"\n")
+    def encode_rows(self, batch: pa.RecordBatch) -> list[bytes]:
+        if self.is_binary:
+            return [*map(_binary_row, zip(*map(_binary_values, batch.columns, batch.schema), strict=True))]
+        return [self._delimiter.join(row) + b"\n" for row in zip(*map(self._format_column, batch.columns), strict=True)]
+
+    def _format_column(self, column: pa.Array) -> list[bytes]:
+        """Most columns have nothing to escape, which one search can tell."""
+        values: list[bytes] = encode_column(column, False).to_pylist()
+        if {None, self._null, END_MARK}.isdisjoint(values) and not self._special.search(b"".join(values)):
+            return values
+        return [*map(self._format_cell, values)]
 
     def _format_cell(self, value: bytes | None) -> bytes:
         if value is None:
@@ -122,17 +123,41 @@ def _binary_values(column: pa.Array, field: pa.Field) -> list[bytes | None]:
     return list(values.to_pylist())
 
 
-def _binary_messages(table: pa.Table) -> Iterator[bytes]:
-    """The header shares a message with what follows it, as clients that read row by row expect."""
-    header, width = BINARY_SIGNATURE + bytes(8), table.num_columns.to_bytes(2)
-    for batch in table.to_batches(ROWS):
-        messages = []
-        for row in zip(*map(_binary_values, batch.columns, table.schema), strict=True):
-            cells = (b"\xff" * 4 if value is None else len(value).to_bytes(4) + value for value in row)
-            messages.append(wire.message(b"d", b"".join([header, width, *cells])))
-            header = b""
-        yield b"".join(messages)
-    yield wire.message(b"d", header + BINARY_END)
+def _binary_row(values: Sequence[bytes | None]) -> bytes:
+    cells = (b"\xff" * 4 if value is None else len(value).to_bytes(4) + value for value in values)
+    return len(values).to_bytes(2) + b"".join(cells)
+
+
+class CopyOutEncoder:
+    """Turns the successive parts of a result into the messages of COPY TO STDOUT, one for each row."""
+
+    def __init__(self, form: CopyFormat, check_columns: Callable[[pa.Table], None]) -> None:
+        self._form = form
+        self._check_columns = check_columns
+        self._has_begun = False
+        # It shares a message with what follows it, as clients that read row by row expect.
+        self._unsent_signature = BINARY_SIGNATURE + bytes(8) if form.is_binary else b""
+        self.row_count = 0
+
+    def encode(self, rows: pa.Table) -> Iterator[bytes]:
+        """Yields batches of messages. Raises SqlError."""
+        if not self._has_begun:
+            self._check_columns(rows)
+            self._has_begun = True
+            yield wire.copy_response(b"H", rows.num_columns, self._form.is_binary)
+            if self._form.header:
+                yield self._data_message(self._form.header_line(rows.column_names))
+        for batch in rows.to_batches(ROWS):
+            self.row_count += batch.num_rows
+            yield b"".join(map(self._data_message, self._form.encode_rows(batch)))
+
+    def finish(self) -> bytes:
+        return (self._data_message(BINARY_END) if self._form.is_binary else b"") + wire.message(b"c")
+
+    def _data_message(self, data: bytes) -> bytes:
+        message = wire.message(b"d", self._unsent_signature + data)
+        self._unsent_signature = b""
+        return message
 
 
 class BinaryRowReader:

@@ -14,6 +14,7 @@ from msgspec import msgpack
 
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery, may_call_advisory
+from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.postgres import Statement, parse
 from workers.engines.sql.parse.scanner import cached_by_text, identifiers_in_text
 from workers.engines.sql.pgwire.catalog import CatalogCache, CatalogView
@@ -21,6 +22,7 @@ from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catal
 from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.pgwire.statements import PARAMETERS_MAX
+from workers.engines.sql.run.exchange import STREAM_LIFE_MS, Take
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.queries import TIMED_OUT
 from workers.engines.sql.session.session import Session
@@ -78,6 +80,21 @@ class Dispatcher:
             return await self._route_statement(text, parameters)
         finally:
             self._busy = False
+
+    async def stream_query(self, text: str, take: Take) -> StatementResult:
+        """Passes rows to `take` while they are computed, as a cursor does, and returns the others. A query that takes
+        locks may run several times, so it returns all its rows. Raises SqlError."""
+        if may_call_advisory(text) or has_locking_clause(parse(text)):
+            return await self.run_statement(text, ())
+        session = self.session
+        usual_limit_ms = session.timeout_max_ms
+        session.timeout_max_ms = STREAM_LIFE_MS
+        session.take = take
+        try:
+            return await self.run_statement(text, ())
+        finally:
+            session.timeout_max_ms = usual_limit_ms
+            session.take = None
 
     async def _route_statement(self, text: str, parameters: Sequence[str | None]) -> StatementResult:
         question, tables = await self._classify_query(text)

@@ -28,7 +28,7 @@ from workers.engines.sql.parse.scanner import (
 )
 from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.constants import check_constants
-from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer
+from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer, CopyOutEncoder
 from workers.engines.sql.pgwire.cursors import ClientCursors, Portal
 from workers.engines.sql.pgwire.requests import (
     AwaitDrain,
@@ -37,6 +37,7 @@ from workers.engines.sql.pgwire.requests import (
     Commit,
     CommitEarly,
     Describe,
+    EncodeRows,
     InferTypes,
     ListCopiedColumns,
     LoadRows,
@@ -622,7 +623,11 @@ class Protocol:
         return Portal(f"DISCARD {target}")
 
     def _run_in_session(
-        self, text: str, values: list[str | None] | tuple[()], bound: BoundStatement | None = None
+        self,
+        text: str,
+        values: list[str | None] | tuple[()],
+        bound: BoundStatement | None = None,
+        encode_rows: EncodeRows | None = None,
     ) -> Talk[Portal]:
         settings, first = self.settings, first_word(text)
 
@@ -637,7 +642,7 @@ class Protocol:
             mode = self._next_commit_mode()
         self._deferring |= isolation is not Isolation.READ_COMMITTED and first not in CHANGING
         self._deferring |= first == "lock"  # a failed LOCK may hold some locks
-        answer = yield RunStatement(text, values, settings.timeout_ms, mode, isolation, check_result)
+        answer = yield RunStatement(text, values, settings.timeout_ms, mode, isolation, check_result, encode_rows)
         self._writes += answer.deferred
         self._deferring |= answer.deferred > 0
         if answer.notice and settings.get("client_min_messages") not in ("warning", "error"):
@@ -669,14 +674,14 @@ class Protocol:
             return Portal(f"COPY {(yield from self._copy_in(copy, CopyInBuffer(form, oids), form.freeze))}")
         if first_word(copy.query).upper() not in QUERY_STARTS:
             raise SqlError("42601", "COPY needs a table or a query")
-        table = (yield from self._run_in_session(copy.query, ())).table
-        assert table is not None, "a query gave no rows"
-        self.written.append(wire.copy_response(b"H", table.num_columns, form.is_binary))
-        for some in form.copy_data_messages(table):
-            self.written.append(some)
+        encoder = CopyOutEncoder(form, self.settings.check_output_formats)
+        remaining = (yield from self._run_in_session(copy.query, (), encode_rows=encoder.encode)).table
+        assert remaining is not None, "a query gave no rows"
+        for messages in encoder.encode(remaining):
+            self.written.append(messages)
             yield AwaitDrain()
-        self.written.append(wire.message(b"c"))
-        return Portal(f"COPY {table.num_rows}")
+        self.written.append(encoder.finish())
+        return Portal(f"COPY {encoder.row_count}")
 
     def _copy_in(self, copy: Copy, incoming: CopyInBuffer, freezes: bool) -> Talk[int]:
         """Outside a transaction each batch is committed by itself, and with FREEZE also inside one."""

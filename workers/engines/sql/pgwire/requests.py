@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+
+import pyarrow as pa
 
 from workers.engines.sql.session.state import CheckResult, CommitMode
 from workers.engines.sql.txn.transaction import Isolation
+
+EncodeRows = Callable[[pa.Table], Iterable[bytes]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +54,8 @@ class RunStatement:
     mode: CommitMode = CommitMode.READ_ONLY
     isolation: Isolation = Isolation.READ_COMMITTED
     check_result: CheckResult | None = field(default=None, compare=False)
+    # With this, rows may be sent while they are computed. The reply then has only the remaining ones.
+    encode_rows: EncodeRows | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,8 +16,10 @@ import termios
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, cast
 
+import pyarrow as pa
 from cryptography import x509
 
 from nodedb_node import log
@@ -36,6 +38,7 @@ from workers.engines.sql.pgwire.requests import (
     Commit,
     CommitEarly,
     Describe,
+    EncodeRows,
     InferTypes,
     ListCopiedColumns,
     LoadRows,
@@ -393,7 +396,17 @@ class Client(asyncio.Protocol):
         dispatcher = self._require_dispatcher
         dispatcher.prepare(asked.timeout_ms, asked.mode, asked.isolation)
         dispatcher.session.check_result = asked.check_result
+        if asked.encode_rows is not None:
+            return dispatcher.stream_query(asked.text, partial(self._send_batch, asked.encode_rows))
         return dispatcher.run_statement(asked.text, asked.parameters)
+
+    async def _send_batch(self, encode_rows: EncodeRows, rows: pa.Table) -> None:
+        for messages in encode_rows(rows):
+            if self._gone:
+                raise SqlError(*CANCELLED)
+            self._protocol.written.append(messages)
+            self._flush()
+            await self._drained.wait()
 
     def _resume_reading(self) -> None:
         if self._paused:

@@ -33,6 +33,7 @@ from workers.engines.sql.wire import Bucket, Fragment, Input, Piece, Scan
 from workers.sidecar.link import Refused
 
 MOVED_BYTES_MAX = 256 << 20
+STREAM_LIFE_MS = 3_600_000  # the time limit of a query whose client sets the pace
 SCANS_MAX = 1 << 32  # the size of each statement's range of scan numbers
 T = TypeVar("T")
 Take = Callable[[pa.Table], Coroutine[Any, Any, None]]

@@ -163,7 +163,7 @@ class Query:
         try:
             prepared = self._prepare_query(tables)
             if not tables:
-                return prepared.with_client_column_names(self._run_unsplit(prepared.text, []))
+                return prepared.with_client_column_names(self._run_unsplit(prepared, prepared.text, []))
             if self.found is not None:
                 self._stored = {one.number: to_arrow(one, self.found.get(one.number, {})) for one in tables}
                 held = SnapshotSizes({number: rows.num_rows for number, rows in self._stored.items()}, 0, False)
@@ -279,16 +279,21 @@ class Query:
             found = None if plan is None else self._explain_split(plan, explain) if explain else self._run_split(plan)
             if found is not None:
                 return found
-        return self._run_unsplit(f"{explain} {text}" if explain else text, inputs)
+        return self._run_unsplit(prepared, f"{explain} {text}" if explain else text, inputs)
 
-    def _run_unsplit(self, text: str, inputs: list[Input]) -> pa.Table:
+    def _run_unsplit(self, prepared: PreparedQuery, text: str, inputs: list[Input]) -> pa.Table:
         """Runs the whole query in this process, fetching rows from the others."""
         with self._open_duckdb_cursor() as cursor:
             self._register_inputs(cursor, inputs)
             found = bind_read_only(cursor, text)
             if self.take is None:
                 return fetch_typed_result(found)
-            return self._exchange.stream_batches(found.to_arrow_reader(BATCH_ROWS), self.take)
+            take = self.take
+            kinds = extension_types(found)
+            return self._exchange.stream_batches(
+                found.to_arrow_reader(BATCH_ROWS),
+                lambda rows: take(prepared.with_client_column_names(with_declared_types(rows, kinds))),
+            )
 
     def _register_inputs(self, cursor: duckdb.DuckDBPyConnection, inputs: list[Input]) -> None:
         """A table with an overlay becomes a view. The names of its parts are too long to be those of tables."""

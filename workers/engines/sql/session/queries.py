@@ -50,6 +50,7 @@ from workers.sidecar.manager import MOVED_S
 TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
 AFTER_FROM = ("WHERE", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR")
 THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql")
+STREAM_THREADS = ThreadPoolExecutor(4 * QUERIES_MAX, "sql-stream")  # these wait for their clients
 T = TypeVar("T")
 
 
@@ -311,8 +312,9 @@ class Queries:
     async def _run_query(self, query: Query, work: Callable[[], T]) -> T:
         self._state.check_cancelled()
         self._query, caller = query, SequenceCallBridge(self._state.sequences.call, self._state.timeout_s)
+        threads = THREADS if query.take is None else STREAM_THREADS
         try:
-            return await asyncio.get_running_loop().run_in_executor(THREADS, caller.run, work)
+            return await asyncio.get_running_loop().run_in_executor(threads, caller.run, work)
         except asyncio.CancelledError:
             query.stop()
             raise
