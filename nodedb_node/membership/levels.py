@@ -124,6 +124,8 @@ SQL_COMPUTED = 13  # generated columns, and unique indexes with WHERE or lower()
 SQL_RECLAIMS = 13  # a new lock table asks all workers to reclaim their locks: workers/engines/sql/lock_placement.py
 SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/values/ordered_keys.py
 
+SQL_NOT_VALID = 14  # constraints whose older rows have not been checked: workers/engines/sql/schema/table.py
+
 
 def format_nodes(numbers: Sequence[int]) -> str:
     """Formats node numbers for a message, as in "node 1 and node 3"."""
