@@ -36,3 +36,14 @@ def test_computed_columns_and_indexes_wait(text):
     service.sidecar.cluster_apply_level = levels.SQL_COMPUTED - 1
     with pytest.raises(SqlError, match="older nodes"):
         asyncio.run(AuthorizedCatalog(Mock(), service, Mock()).change(Redefine(b"default", draft.tables)))
+
+
+@pytest.mark.parametrize("constraint", ["CHECK (a > 0)", "FOREIGN KEY (a) REFERENCES t"])
+def test_constraints_that_are_not_valid_wait(constraint):
+    draft = SchemaDraft([])
+    draft.create(parse("CREATE TABLE t (a int PRIMARY KEY)"))
+    draft.alter("t", *parse(f"ALTER TABLE t ADD {constraint} NOT VALID").actions)
+    service = Mock()
+    service.sidecar.cluster_apply_level = levels.SQL_NOT_VALID - 1
+    with pytest.raises(SqlError, match="NOT VALID"):
+        asyncio.run(AuthorizedCatalog(Mock(), service, Mock()).change(Redefine(b"default", draft.tables)))

@@ -8,3 +8,4 @@ COMMENT ON TABLE people IS 'who orders';
 COMMENT ON COLUMN people.name IS 'in full';
 INSERT INTO people (name, doc) VALUES ('Ann', '{"a": [1]}');
 INSERT INTO "Orders" (person, price, made) VALUES (1, 2.5, '2024-05-01 09:00+02');
+ALTER TABLE people ADD CONSTRAINT late CHECK (id > 1) NOT VALID;

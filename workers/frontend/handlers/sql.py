@@ -182,6 +182,8 @@ class AuthorizedCatalog:
             for one in asked.tables
         ):
             raise SqlError("0A000", "older nodes do not know this type of column or index", "finish the upgrade")
+        if level < levels.SQL_NOT_VALID and any(table.unvalidated_constraints for table in asked.tables):
+            raise SqlError("0A000", "older nodes do not know constraints that are NOT VALID", "finish the upgrade")
         for table in (*asked.tables, *asked.removed):
             self._require_read_write_access(asked.user, table)
         declared = {(one.name, one.origin): one for one in self._service.declared}

@@ -35,6 +35,8 @@ from workers.engines.sql.parse.owned_ddl import (
     DropAction,
     NamedObjectsStatement,
     Rename,
+    TuneStorage,
+    ValidateConstraint,
     unsupported_error,
 )
 from workers.engines.sql.parse.scanner import quote_identifier, quote_literal
@@ -143,10 +145,12 @@ class SchemaDraft:
         new = action.new if isinstance(action, Rename) and not action.part else ""
         if new and noun in ("table", "index") and (owner := self.table_of_index(name)):
             return [(owner.name, Rename(new, name))]
-        only_owner = statement.actions == [ChangeOwner()]
-        may_be_sequence = noun == "sequence" or (noun == "table" and (new or only_owner))
+        has_no_effect = statement.actions in ([ChangeOwner()], [TuneStorage()])
+        if has_no_effect and noun == "index" and (owner := self.table_of_index(name)):
+            return [(owner.name, action)]
+        may_be_sequence = noun == "sequence" or (noun == "table" and (new or has_no_effect))
         if may_be_sequence and (found := find_sequence(self.tables, name)):
-            if only_owner:
+            if has_no_effect:
                 return [(found.table.name, action)]
             if new and found.table.is_table:
                 action = ChangeSequence({"name": new})
@@ -215,7 +219,7 @@ class SchemaDraft:
         for column in wanted.columns:
             self._add_column(self.require_owned_table(wanted.name), AddColumn(column, []))
         for one in sorted(wanted.constraints, key=lambda one: (one.purpose == REFERENCE, one.purpose != PRIMARY)):
-            self._add_constraint(self.require_owned_table(wanted.name), one, is_new=True)
+            self._add_constraint(self.require_owned_table(wanted.name), replace(one, is_valid=True), is_new=True)
         check_computed_parts(self.require_owned_table(wanted.name))
 
     def drop(self, names: Sequence[str], cascades: bool) -> None:
@@ -276,6 +280,10 @@ class SchemaDraft:
                 self._change_enum_labels(table, action)
             case ChangeOwner():
                 self.notice = NO_OWNERS
+            case TuneStorage():
+                _check_tuned_parts(table, action)
+            case ValidateConstraint():
+                self._validate_constraint(table, action.name)
             case Rename(new, ""):
                 self._rename_table(table, new)
             case Rename(new, old):
@@ -439,6 +447,15 @@ class SchemaDraft:
         counter = None if value is None else after.counter_for_value(int(value), False, "22023")
         self.counters.append(SequenceCounterChange(before, after.table.name, after.column.name, counter))
 
+    def drop_column_sequence(self, sequence: ColumnSequence, cascades: bool) -> None:
+        """CASCADE drops a serial column's default too, but never an identity."""
+        table = self.require_owned_table(sequence.table.name)
+        column = _require_column(table, sequence.column.name)
+        if column.generated and not (cascades and column.generated == SERIAL):
+            raise SqlError("2BP01", f"cannot drop sequence {sequence.name} because column {column.name} depends on it")
+        self._put_column(table, column, generated="", sequence=None)
+        self._remove_object_uses(sequence.name, cascades)
+
     def _with_free_sequence_name(self, table: Table, column: Column) -> Column:
         """Gives the column's sequence another name if a renamed table still uses the default one."""
         taken = {one.name.lower() for one in column_sequences(self.tables) if one.column.sequence}
@@ -538,7 +555,7 @@ class SchemaDraft:
                 column.name for column in table.columns if column.name.lower() in referenced_columns(wanted.expression)
             ]
             name = self._choose_constraint_name(table, wanted, used if len(used) == 1 else [])
-            self._update_table(table, checks=[*table.checks, Check(name, wanted.expression)])
+            self._update_table(table, checks=[*table.checks, Check(name, wanted.expression, wanted.is_valid)])
             return
         columns = [_require_column(table, name) for name in wanted.columns]
         names = [column.name for column in columns]
@@ -597,7 +614,7 @@ class SchemaDraft:
         columns = [index.columns[named.index(name)] for name in target.columns]
         key = ForeignKey(index.name, table.name, columns, index.number, parent.name, target.columns, target.number)
         self._check_key_types(key)
-        return structs.replace(key, **wanted.options)
+        return structs.replace(key, is_valid=wanted.is_valid, **wanted.options)
 
     def _check_key_types(self, key: ForeignKey) -> None:
         for own, other in zip(key.columns, key.parent_columns, strict=True):
@@ -619,10 +636,28 @@ class SchemaDraft:
         if index is None and apply_rename(table.checks) == table.checks:
             raise SqlError("42704", f'constraint "{old}" for table "{table.name}" does not exist')
         self._choose_constraint_name(table, Constraint(index.purpose if index else CHECK, new), [])
-        keys = apply_rename(table.foreign_keys)
-        self._update_table(
-            table, indexes=apply_rename(table.indexes), checks=apply_rename(table.checks), foreign_keys=keys
-        )
+        table = self._update_table(table, indexes=apply_rename(table.indexes), checks=apply_rename(table.checks))
+        self._replace_foreign_keys(table, apply_rename(table.foreign_keys))
+
+    def _validate_constraint(self, table: Table, name: str) -> None:
+        def mark_valid(parts: list[Any]) -> list[Any]:
+            return [
+                structs.replace(part, is_valid=True) if part.name.lower() == name.lower() else part for part in parts
+            ]
+
+        index = _find_index(table, name)
+        if index and index.purpose in (PRIMARY, UNIQUE):
+            raise SqlError("42809", f'constraint "{name}" is neither a foreign key nor a check constraint')
+        if not (index and index.purpose == REFERENCE) and all(
+            check.name.lower() != name.lower() for check in table.checks
+        ):
+            raise SqlError("42704", f'constraint "{name}" of relation "{table.name}" does not exist')
+        table = self._update_table(table, checks=mark_valid(table.checks))
+        self._replace_foreign_keys(table, mark_valid(table.foreign_keys))
+
+    def _replace_foreign_keys(self, table: Table, keys: list[ForeignKey]) -> None:
+        """Stores changed keys in the table and in their parents."""
+        self._update_table(table, foreign_keys=keys)
         for before, key in zip(table.foreign_keys, keys, strict=True):
             parent = self.require_owned_table(key.parent)
             self._update_table(parent, referrers=[key if one == before else one for one in parent.referrers])
@@ -675,7 +710,7 @@ def _with_expressions(table: Table, change: Callable[[str], str]) -> Table:
         table,
         columns=[structs.replace(one, expression=one.expression and change(one.expression)) for one in table.columns],
         indexes=[structs.replace(one, condition=one.condition and change(one.condition)) for one in table.indexes],
-        checks=[Check(one.name, change(one.expression)) for one in table.checks],
+        checks=[structs.replace(one, expression=change(one.expression)) for one in table.checks],
         recorded_indexes=[one.with_expressions(change) for one in table.recorded_indexes],
     )
 
@@ -706,6 +741,13 @@ def _find_index(table: Table, name: str) -> Index | None:
 
 def _find_recorded_index(table: Table, name: str) -> RecordedIndex | None:
     return next((index for index in table.recorded_indexes if index.name.lower() == name.lower()), None)
+
+
+def _check_tuned_parts(table: Table, action: TuneStorage) -> None:
+    if action.column:
+        _require_column(table, action.column)
+    if action.index and not (_find_index(table, action.index) or _find_recorded_index(table, action.index)):
+        raise SqlError("42704", f'index "{action.index}" for table "{table.name}" does not exist')
 
 
 def _used_columns(index: RecordedIndex) -> set[str]:

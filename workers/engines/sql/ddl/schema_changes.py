@@ -43,7 +43,7 @@ from workers.engines.sql.schema.owned_keys import (
     sequence_keys,
     sequences_prefix,
 )
-from workers.engines.sql.schema.sequences import find_sequence
+from workers.engines.sql.schema.sequences import ColumnSequence, find_sequence
 from workers.engines.sql.schema.table import BUCKETS, BUCKETS_MAX, ENUM, PRESENCE, Column, ForeignKey, Index, Table
 from workers.engines.sql.txn.fences import TableRedefined, bump_schema_fences
 from workers.engines.sql.values import assignment, storing
@@ -191,16 +191,19 @@ class SchemaChanger:
         )
         named = {name: next((table for table in tables if table.name == name), None) for name in wanted.names}
         noun = wanted.tag.removeprefix("DROP ").lower()
+        of_columns = list[ColumnSequence]()
         for name, table in named.items():
             if table is not None and not table.is_dropped:
                 if table.object_kind_name != noun:
                     raise SqlError("42809", f'"{name}" is a {table.object_kind_name}, not a {noun}')
-            elif noun == "sequence" and find_sequence((await self._load_draft()).tables, name):
-                raise SqlError("2BP01", f'sequence "{name}" belongs to a column, and is dropped with it')
+            elif noun == "sequence" and (sequence := find_sequence((await self._load_draft()).tables, name)):
+                of_columns.append(sequence)
             elif (table is None or self._in_transaction_block) and not wanted.if_there:
                 raise SqlError("42704" if noun == ENUM else "42P01", f'{noun} "{name}" does not exist')
         owned = [table for table in named.values() if table is not None and table.is_owned]
-        draft = await self._load_draft() if owned else SchemaDraft([])
+        draft = await self._load_draft() if owned or of_columns else SchemaDraft([])
+        for sequence in of_columns:
+            draft.drop_column_sequence(sequence, wanted.cascades)
         draft.drop([table.name for table in owned if not table.is_dropped], wanted.cascades)
         changes = draft.changes + [(table, table) for table in owned if table.is_dropped]
         if changes:
@@ -297,7 +300,7 @@ class SchemaChanger:
             else:
                 await rebuilder.insert_staged_rows(table)
                 await self._validate_existing_rows(structs.replace(table, checks=[]), table)
-        for key in keys:
+        for key in (key for key in keys if key.is_valid):
             child = current.require_owned_table(key.child)
             await self._batches.run_over_rows(child, partial(_check_foreign_key, key))
 
@@ -440,6 +443,10 @@ class SchemaChanger:
             filling[PRESENCE] = ""
         if [one.name for one in after.columns] == [one.name for one in before.columns]:
             await self._validate_existing_rows(before, after)
+        unvalidated = {key.child_index for key in before.foreign_keys if not key.is_valid}
+        for key in after.foreign_keys:
+            if key.is_valid and key.child_index in unvalidated:
+                await self._batches.run_over_rows(before, partial(_check_foreign_key, key))
         if filling:
             retired = [*before.retired, *filling.keys() - {PRESENCE}]
             (before,) = await self._publish_definitions([structs.replace(before, filling=filling, retired=retired)])
@@ -462,7 +469,7 @@ class SchemaChanger:
             if is_shorter and await self._has_matching_row(table, f"length({name}) > {column.chars_max}"):
                 raise SqlError("22001", f'column "{column.name}" has values of more than {column.chars_max} characters')
         for check in table.checks:
-            is_new = check.name not in [one.name for one in before.checks]
+            is_new = check.is_valid and check.name not in [one.name for one in before.checks if one.is_valid]
             if is_new and await self._has_matching_row(table, f"NOT ({check.expression})"):
                 message = f'check constraint "{check.name}" of relation "{table.name}" is violated by some row'
                 raise constraints.violation_error("23514", message, table.name, constraint=check.name)
@@ -538,6 +545,6 @@ async def _build_index(index: Index, reader: CachingRowReader, keys: list[str]) 
             message = f'could not create unique index "{index.name}"'
             detail = f"{entry_of.describe(rows[key])} is duplicated."
             raise constraints.violation_error("23505", message, table.name, constraint=index.name, detail=detail)
-    for reference in (one for one in table.foreign_keys if one.name == index.name):
+    for reference in (one for one in table.foreign_keys if one.name == index.name and one.is_valid):
         await _check_foreign_key(reference, reader, [*rows])
     step.commands += constraints.index_entry_commands(step)

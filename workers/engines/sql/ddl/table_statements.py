@@ -32,7 +32,10 @@ async def run_ddl(host: DdlSession, changer: SchemaChanger, statement: Statement
     match statement:
         case CreateTable():
             await changer.create(statement)
-        case Alter() | NamedObjectsStatement("DROP INDEX"):
+            return statement.notice
+        case Alter():
+            return "; ".join(filter(None, [await changer.alter(statement), statement.notice]))
+        case NamedObjectsStatement("DROP INDEX"):
             return await changer.alter(statement)
         case NamedObjectsStatement():
             await drop_prefix_tables(host, await changer.drop(statement))

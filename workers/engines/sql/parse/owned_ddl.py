@@ -1,6 +1,7 @@
 """Reads the statements that define owned tables, sequences and enums from PostgreSQL's tree. Pure.
 
-Expressions stay as the client wrote them. Invariant: a clause is either represented in the result or refused.
+Expressions stay as the client wrote them. Invariant: a clause is represented in the result, named in its notice, or
+refused.
 """
 
 from __future__ import annotations
@@ -15,7 +16,16 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.ddl import is_built_in_type, plain_type
 from workers.engines.sql.parse.postgres import Tree
-from workers.engines.sql.parse.scanner import strip_quotes, tokens
+from workers.engines.sql.parse.scanner import quote_identifier, strip_quotes, tokens
+from workers.engines.sql.parse.storage_clauses import (
+    CLAUSE_FIELDS,
+    COLUMN_CHANGES,
+    SEQUENCE_OPTIONS,
+    STORAGE_CHANGES,
+    STORAGE_PARAMETER,
+    check_storage_parameters,
+    storage_notice,
+)
 from workers.engines.sql.parse.stored_expressions import (
     DefinitionSource,
     is_immutable,
@@ -52,11 +62,15 @@ SERIALS |= {"bigserial": "bigint", "serial8": "bigint"}
 # These classes use ordinary equality.
 OPERATOR_CLASSES = ("text_pattern_ops", "varchar_pattern_ops", "bpchar_pattern_ops")
 INDEX_FIELDS = "idxname relation accessMethod indexParams options unique concurrent if_not_exists"
+INDEX_FIELDS += " whereClause indexIncludingParams"
 INDEX_METHODS = ("btree", "hash", "gin", "gist", "spgist", "brin")
 NO_ELEMENTS = (CHAR, JSON, JSONB, INET)  # an array of these would lose what distinguishes them from text
 ALL_INTERVAL_FIELDS = 0x7FFF
 UUID_EXTENSIONS = {"uuid-ossp": "uuid_generate_v4", "pgcrypto": "gen_random_uuid"}
 NO_OWNERS = "OWNER TO has no effect: objects have no owner, and ACL SETUSER grants the rights"
+NO_STATISTICS = "extended statistics are not kept: the planner does not use them"
+UNCOMMENTED = {"SCHEMA": "a schema", "INDEX": "an index", "TABCONSTRAINT": "a constraint", "SEQUENCE": "a sequence"}
+UNCOMMENTED |= {"TYPE": "a type", "STATISTIC_EXT": "statistics"}
 ACTIONS = {"c": CASCADE, "n": SET_NULL, "d": SET_DEFAULT}
 UNLESS_DUPLICATE = "; EXCEPTION WHEN DUPLICATE_OBJECT THEN NULL ; END"
 TIMINGS = {  # attributes that follow a column constraint as separate nodes
@@ -67,9 +81,9 @@ TIMINGS = {  # attributes that follow a column constraint as separate nodes
 }
 CLAUSES = {  # the names of refused fields of the tree
     "whereClause": "WHERE",
-    "including": "INCLUDE", "indexIncludingParams": "INCLUDE", "inhRelations": "INHERITS",
-    "partspec": "PARTITION BY", "ofTypename": "OF", "skip_validation": "NOT VALID", "indexname": "USING INDEX",
-    "fk_del_set_cols": "columns after SET NULL or SET DEFAULT", "tablespacename": "TABLESPACE",
+    "inhRelations": "INHERITS",
+    "partspec": "PARTITION BY", "ofTypename": "OF", "indexname": "USING INDEX",
+    "fk_del_set_cols": "columns after SET NULL or SET DEFAULT",
 }  # fmt: skip
 
 
@@ -90,6 +104,7 @@ class Constraint:
     directions: list[Direction] = field(default_factory=list)
     buckets: int = BUCKETS
     lowered: list[int] = field(default_factory=list)  # as in Index, whose condition is `expression`
+    is_valid: bool = True  # false for NOT VALID
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,8 +186,24 @@ class ChangeOwner:
     """OWNER TO."""
 
 
+@dataclass(frozen=True, slots=True)
+class TuneStorage:
+    """A change without effect, such as SET STORAGE or CLUSTER ON. What it names must exist."""
+
+    column: str = ""
+    index: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ValidateConstraint:
+    """VALIDATE CONSTRAINT."""
+
+    name: str
+
+
 ColumnAction = AddColumn | ChangeColumn | ChangeType | ChangeSequence
-Action = ColumnAction | Constraint | ChangeLabels | ChangeOwner | Rename | Comment | DropAction
+ConstraintAction = Constraint | ValidateConstraint
+Action = ColumnAction | ConstraintAction | ChangeLabels | ChangeOwner | TuneStorage | Rename | Comment | DropAction
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,6 +216,7 @@ class CreateTable:
     constraints: list[Constraint]
     tag: str = "CREATE TABLE"
     kind: str = "hash"
+    notice: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +227,7 @@ class Alter:
     table: str
     if_there: bool
     actions: list[Action]
+    notice: str = ""
 
     @property
     def destroys_values(self) -> bool:
@@ -232,11 +265,11 @@ def parse(text: str) -> Statement | None:
         return NamedObjectsStatement("CHECK TABLE", [_relation_name(alike.fields["relation"])])
     if (found := _parse_statement(DefinitionSource(statement))) is None:
         raise unsupported_error(statement.text_between_tokens(0, min(len(statement.tokens), 6))[:128])
-    return found
+    return found if isinstance(found, NamedObjectsStatement) else replace(found, notice=storage_notice(statement.tree))
 
 
 def parse_without_effect(statement: postgres.Statement) -> tuple[str, str] | None:
-    """The command tag and the notice of a statement about the one schema, or about an extension for random UUIDs."""
+    """The command tag and the notice of a statement about something that the node does not keep."""
     match statement.tree:
         case {"CreateSchemaStmt": {"schemaname": "public", "if_not_exists": True}}:
             return "CREATE SCHEMA", 'schema "public" already exists, skipping'
@@ -248,6 +281,14 @@ def parse_without_effect(statement: postgres.Statement) -> tuple[str, str] | Non
             _name_parts(name)[0] in UUID_EXTENSIONS
         ):
             return "COMMENT", "a comment on an extension is not kept"
+        case {"CommentStmt": {"objtype": kind}} if noun := UNCOMMENTED.get(kind.removeprefix("OBJECT_")):
+            return "COMMENT", f"a comment on {noun} is not kept"
+        case {"CreateStatsStmt": _}:
+            return "CREATE STATISTICS", NO_STATISTICS
+        case {"AlterStatsStmt": _} | {"AlterOwnerStmt": {"objectType": "OBJECT_STATISTIC_EXT"}}:
+            return "ALTER STATISTICS", NO_STATISTICS
+        case {"DropStmt": {"removeType": "OBJECT_STATISTIC_EXT"}}:
+            return "DROP STATISTICS", NO_STATISTICS
     return None
 
 
@@ -265,8 +306,9 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
             actions = [_parse_alter_action(source, one["AlterTableCmd"]) for one in fields["cmds"]]
             _check_conversions(actions)
             return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, actions)
-        case "AlterTableStmt", {"objtype": "OBJECT_SEQUENCE", "cmds": [{"AlterTableCmd": {"newowner": _}}]}:
-            return Alter("ALTER SEQUENCE", _relation_name(fields["relation"]), if_there, [ChangeOwner()])
+        case "AlterTableStmt", {"objtype": "OBJECT_SEQUENCE" | "OBJECT_INDEX" as kind, "cmds": [change]}:
+            if (action := _parse_alter_action(source, change["AlterTableCmd"])) in (ChangeOwner(), TuneStorage()):
+                return Alter(kind.replace("OBJECT_", "ALTER "), _relation_name(fields["relation"]), if_there, [action])
         case "AlterOwnerStmt", {"objectType": "OBJECT_TYPE"}:
             return Alter("ALTER TYPE", _unqualified_name(_name_parts(fields["object"])), False, [ChangeOwner()])
         case "RenameStmt", _:
@@ -348,7 +390,7 @@ def has_prefix_option(statement: postgres.Statement) -> bool:
 
 def _refuse_other_fields(fields: Tree, what: str, known: str) -> None:
     """Refuses a node that has other fields."""
-    for name in sorted(fields.keys() - {"location", *known.split()}):
+    for name in sorted(fields.keys() - {"location", *CLAUSE_FIELDS, *known.split()}):
         raise unsupported_error(f"{what} with {CLAUSES.get(name, name.replace('_', ' ').upper())}")
 
 
@@ -370,8 +412,8 @@ def _qualified_column(parts: list[str]) -> tuple[str, str]:
 
 
 def _relation_name(fields: Tree) -> str:
-    if fields["relpersistence"] != "p":
-        raise unsupported_error("a temporary or unlogged relation")
+    if fields["relpersistence"] == "t":
+        raise unsupported_error("a temporary relation")
     return _unqualified_name([fields[part] for part in ("catalogname", "schemaname", "relname") if part in fields])
 
 
@@ -384,7 +426,7 @@ def _has_cascade_option(fields: Tree) -> bool:
 
 def _parse_create_table(source: DefinitionSource, fields: Tree) -> CreateTable:
     _refuse_other_fields(fields, "a table", "relation tableElts options if_not_exists oncommit")
-    _check_storage_options(fields)
+    check_storage_parameters(fields.get("options"), "use prefix and type")
     name, columns, constraints = _relation_name(fields["relation"]), list[Column](), list[Constraint]()
     if fields["oncommit"] != "ONCOMMIT_NOOP":
         raise unsupported_error("a table with ON COMMIT")
@@ -398,13 +440,6 @@ def _parse_create_table(source: DefinitionSource, fields: Tree) -> CreateTable:
         else:
             raise unsupported_error("a table with LIKE")
     return CreateTable(name, "if_not_exists" in fields, columns, constraints)
-
-
-def _check_storage_options(fields: Tree) -> None:
-    """Refuses all storage options except `fillfactor`, which cannot change a result."""
-    for option in postgres.find_nodes(fields.get("options"), "DefElem"):
-        if option["defname"] != "fillfactor":
-            raise SqlError("22023", f'unrecognized parameter "{option["defname"]}": use prefix and type')
 
 
 def _is_reserved_type(name: str) -> bool:
@@ -501,8 +536,6 @@ def _parse_column_option(source: DefinitionSource, option: Tree, until: int | No
             options = SequenceOptions(**found.options) if found.options else None
             return {"generated": found.generated, "not_null": True, "sequence": options}
         case "CONSTR_GENERATED":
-            if option.get("generated_kind", "s") != "s":
-                raise unsupported_error("a virtual generated column", "add STORED")
             if not is_immutable(text := source.expression(option["raw_expr"], source.nesting_depth(option) + 1)):
                 raise SqlError("42P17", "generation expression is not immutable")
             if returns_set(text):
@@ -516,15 +549,21 @@ def _parse_column_option(source: DefinitionSource, option: Tree, until: int | No
 
 def _parse_constraint(source: DefinitionSource, fields: Tree, columns: list[str]) -> Constraint:
     """Parses a constraint. `columns` names the column for a column constraint, and is empty for a table constraint."""
-    name, common = fields.get("conname", ""), "contype conname is_enforced initially_valid"
+    name, common = fields.get("conname", ""), "contype conname is_enforced initially_valid skip_validation"
+    is_valid = "skip_validation" not in fields
     match kind := fields["contype"].removeprefix("CONSTR_"):
+        case "CHECK" | "FOREIGN" if "is_enforced" not in fields:
+            raise unsupported_error("a constraint that is NOT ENFORCED")
+        case "NOTNULL" if not is_valid:  # a column cannot be NOT NULL for only its new rows
+            column = quote_identifier(_name_parts(fields["keys"])[0])
+            return Constraint(CHECK, name, expression=f"{column} IS NOT NULL", is_valid=False)
         case "CHECK":
             _refuse_other_fields(fields, "a check constraint", f"{common} raw_expr")
-            return Constraint(
-                CHECK, name, expression=source.expression(fields["raw_expr"], source.nesting_depth(fields) + 1)
-            )
+            expression = source.expression(fields["raw_expr"], source.nesting_depth(fields) + 1)
+            return Constraint(CHECK, name, expression=expression, is_valid=is_valid)
         case "PRIMARY" | "UNIQUE":
-            _refuse_other_fields(fields, "a unique constraint", f"{common} keys")
+            _refuse_other_fields(fields, "a unique constraint", f"{common} keys options")
+            check_storage_parameters(fields.get("options"))
             return Constraint(
                 PRIMARY if kind == "PRIMARY" else UNIQUE, name, columns or _name_parts(fields["keys"]), True
             )
@@ -532,7 +571,11 @@ def _parse_constraint(source: DefinitionSource, fields: Tree, columns: list[str]
             own = "pktable pk_attrs fk_attrs fk_matchtype fk_upd_action fk_del_action deferrable initdeferred"
             _refuse_other_fields(fields, "a foreign key", f"{common} {own}")
             found = Constraint(
-                REFERENCE, name, columns or _name_parts(fields["fk_attrs"]), options=_parse_key_options(fields)
+                REFERENCE,
+                name,
+                columns or _name_parts(fields["fk_attrs"]),
+                options=_parse_key_options(fields),
+                is_valid=is_valid,
             )
             return replace(
                 found, parent=_relation_name(fields["pktable"]), parent_columns=_name_parts(fields.get("pk_attrs"))
@@ -561,7 +604,7 @@ def _parse_index(source: DefinitionSource, fields: Tree) -> Constraint:
         lowered = [at for at, one in enumerate(parts) if "expr" in one]
         return replace(found, columns=_index_columns(fields), lowered=lowered, expression=condition)
     with suppress(SqlError):
-        if "whereClause" not in fields and all("name" in one for one in parts):
+        if fields.keys().isdisjoint(("whereClause", "indexIncludingParams")) and all("name" in one for one in parts):
             found = replace(found, columns=_index_columns(fields))
     return replace(found, recorded=_parse_recorded_index(source, fields))
 
@@ -572,13 +615,13 @@ def sort_direction(ordering: str, nulls: str, null_is_largest: bool = True) -> D
 
 
 def _parse_buckets(fields: Tree) -> int:
-    """Reads the storage options of an index. `fillfactor` cannot change a result."""
+    """Reads the storage options of an index."""
     count = str(BUCKETS)
     for option in postgres.find_nodes(fields.get("options"), "DefElem"):
         if option["defname"] == "buckets":
             value = option.get("arg", {})
             count = "".join(_name_parts(value)) or str(value.get("Integer", {}).get("ival"))
-        elif option["defname"] != "fillfactor":
+        elif not STORAGE_PARAMETER.fullmatch(option["defname"]):
             raise SqlError("22023", f'unrecognized parameter "{option["defname"]}"')
     if count not in map(str, range(1, BUCKETS_MAX + 1)):
         raise SqlError("22023", f"buckets must be a number from 1 to {BUCKETS_MAX}")
@@ -587,7 +630,7 @@ def _parse_buckets(fields: Tree) -> int:
 
 def _index_columns(fields: Tree) -> list[str]:
     """Raises SqlError unless the index compares columns, or their lower(), by their ordinary equality."""
-    _refuse_other_fields(fields, "a unique index", f"{INDEX_FIELDS} whereClause")
+    _refuse_other_fields(fields, "a unique index", INDEX_FIELDS)
     if fields["accessMethod"] not in ("btree", "hash"):
         raise unsupported_error(f"a unique index USING {fields['accessMethod']}")
     parts = [one["IndexElem"] for one in fields["indexParams"]]
@@ -600,7 +643,7 @@ def _index_columns(fields: Tree) -> list[str]:
 
 
 def _parse_recorded_index(source: DefinitionSource, fields: Tree) -> RecordedIndex:
-    _refuse_other_fields(fields, "an index", f"{INDEX_FIELDS} whereClause indexIncludingParams")
+    _refuse_other_fields(fields, "an index", INDEX_FIELDS)
     if (method := fields["accessMethod"]) not in INDEX_METHODS:
         raise SqlError("42704", f'access method "{method}" does not exist', "FT.CREATE can index the table's rows")
     if postgres.find_nodes(fields, "SubLink"):
@@ -639,6 +682,13 @@ def _parse_alter_action(source: DefinitionSource, fields: Tree) -> Action:
             return _parse_type_change(source, name, definition["ColumnDef"])
         case "ChangeOwner":
             return ChangeOwner()
+        case "ValidateConstraint":
+            return ValidateConstraint(name)
+        case "ClusterOn" | "ReplicaIdentity":
+            return TuneStorage(index=name or definition["ReplicaIdentityStmt"].get("name", ""))
+        case _ if kind in STORAGE_CHANGES:
+            check_storage_parameters(definition)
+            return TuneStorage(column=name if kind in COLUMN_CHANGES else "")
         case "AddIdentity":
             return replace(_parse_identity(definition["Constraint"]), column=name, identity="ADD")
         case "SetIdentity":
@@ -703,7 +753,7 @@ def _parse_sequence_options(options: Any) -> ChangeSequence:
                 )
             case "generated":
                 found = replace(found, generated=ALWAYS if chr(_parse_bigint(value)) == "a" else BY_DEFAULT)
-            case _ if name != "cache" and (name != "cycle" or value["Boolean"].get("boolval")):
+            case _ if name not in ("cache", *SEQUENCE_OPTIONS) and (name != "cycle" or value["Boolean"].get("boolval")):
                 raise unsupported_error(f"a sequence with {name.upper()}")
     return found
 

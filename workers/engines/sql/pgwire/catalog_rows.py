@@ -323,6 +323,7 @@ class _Relation:
         oid = next(self._next_oids)
         row = {"oid": oid, "conname": name, "connamespace": PUBLIC, "contype": kind, "conrelid": self._oid}
         is_valid = all(index.is_ready for index in self._table.indexes if index.name == name)
+        is_valid &= name not in self._table.unvalidated_constraints
         row |= {"convalidated": is_valid, "conislocal": True, "conkey": _column_numbers(self._schema, columns)}
         yield "pg_constraint", row | more
         yield "definitions", {"defined": oid, "texts": [text if is_valid else f"{text} NOT VALID"]}

@@ -162,11 +162,12 @@ class RecordedIndex(Struct, frozen=True, omit_defaults=True):
         )
 
 
-class Check(Struct, frozen=True):
+class Check(Struct, frozen=True, omit_defaults=True):
     """A CHECK constraint."""
 
     name: str
     expression: str
+    is_valid: bool = True  # false: writes obey it, but the older rows have not been checked
 
 
 class ForeignKey(Struct, frozen=True, omit_defaults=True):
@@ -185,6 +186,7 @@ class ForeignKey(Struct, frozen=True, omit_defaults=True):
     is_deferred: bool = False  # INITIALLY DEFERRED
     on_delete: str = ""  # CASCADE, SET_NULL or SET_DEFAULT
     on_update: str = ""
+    is_valid: bool = True  # as in Check
 
 
 class Table(Struct, frozen=True, omit_defaults=True, dict=True):
@@ -244,6 +246,12 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
     def has_computed_parts(self) -> bool:
         """Whether it has anything that nodes before levels.SQL_COMPUTED would not maintain."""
         return any(one.expression for one in self.columns) or any(one.is_computed for one in self.indexes)
+
+    @property
+    def unvalidated_constraints(self) -> list[str]:
+        """The names of those that are NOT VALID, which nodes before levels.SQL_NOT_VALID would take for valid."""
+        checks = [check.name for check in self.checks if not check.is_valid]
+        return checks + [key.name for key in self.foreign_keys if not key.is_valid]
 
     @property
     def with_key_column(self) -> Table:

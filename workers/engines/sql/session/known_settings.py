@@ -36,6 +36,7 @@ CHANGEABLE = {  # changeable settings, with their defaults
     "bytea_output": "hex",
     "client_min_messages": "notice",
     "datestyle": "ISO, MDY",
+    "default_tablespace": "",  # it cannot change a result
     "default_transaction_deferrable": "off",
     "default_transaction_isolation": "read committed",
     "default_transaction_read_only": "off",
@@ -56,7 +57,6 @@ FIXED = {  # fixed settings, with the spellings of their only value
     "array_nulls": ON,
     "client_encoding": ("UTF8", "utf8", "utf-8", "unicode"),
     "default_table_access_method": ("heap",),
-    "default_tablespace": ("",),
     "default_with_oids": OFF,
     "integer_datetimes": ON,
     "is_superuser": OFF,
@@ -68,6 +68,7 @@ FIXED = {  # fixed settings, with the spellings of their only value
     "server_version": (VERSION,),
     "server_version_num": (NUMBER,),
     "standard_conforming_strings": ON,
+    "transaction_timeout": ("0",),
     "transform_null_equals": OFF,
 }
 # These tune plans, memory, logs or sockets, or concern what the node lacks: functions, money, translations, text
