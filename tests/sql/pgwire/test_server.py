@@ -131,6 +131,17 @@ def test_a_revoked_certificate_ends_its_connection(tmp_path: Path, monkeypatch: 
     run(work, tls=shown.context)
 
 
+def test_tls_sessions_are_not_kept(tmp_path: Path) -> None:
+    cert, key = Authority(tmp_path).leaf("localhost")
+    context = Certificate(ClientsSection(tls="both", tls_cert=str(cert), tls_key=str(key))).context()
+
+    async def work(port, server):
+        async with await connect(port, sslmode="require"):
+            assert context.session_stats()["number"] == 0
+
+    run(work, tls=lambda: context)
+
+
 def test_clients_speak_tls_where_it_is_offered(tmp_path: Path) -> None:
     cert, key = Authority(tmp_path).leaf("localhost")
     shown = Certificate(ClientsSection(tls="only", tls_cert=str(cert), tls_key=str(key)))

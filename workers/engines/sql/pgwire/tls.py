@@ -51,6 +51,7 @@ class Certificate:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
+        context.num_tickets = 0  # with OP_NO_TICKET alone, TLS 1.3 keeps every session in a cache
         try:
             context.load_cert_chain(clients.tls_cert, clients.tls_key, password=lambda: "")
             context.verify_mode = MUST[clients.tls_auth_clients]
