@@ -63,6 +63,20 @@ class WorkerActivity(Struct, frozen=True, kw_only=True):
     waiting: dict[str, float]  # the mean number of waiting clients, by reason
 
 
+class BlockingSession(Struct, frozen=True, kw_only=True):
+    """An SQL session that keeps others waiting for its locks, and does not wait itself."""
+
+    pid: int
+    node: int
+    waiters: int
+    transaction_seconds: float
+    state: str
+    user: str
+    application: str
+    address: str
+    query: str
+
+
 class TopReport(Struct, frozen=True, kw_only=True):
     """The reply to LATENCY TOP. The lists begin with what took the most time."""
 
@@ -73,6 +87,7 @@ class TopReport(Struct, frozen=True, kw_only=True):
     clients: list[Consumer]
     keys: list[Consumer]
     notes: list[str]
+    blocking_sessions: list[BlockingSession] = []
 
 
 def worker_activity(

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 import click
 import msgspec
 
-from nodedb_node.admin.activity import Consumer, TopReport, WorkerActivity, format_us
+from nodedb_node.admin.activity import BlockingSession, Consumer, TopReport, WorkerActivity, format_us
 from nodedb_node.cli.connect import with_login_options
 from nodedb_node.cli.format import format_bytes, format_rate, format_table, replace_control_characters
 from nodedb_node.cli.status import watch_status
@@ -20,6 +20,8 @@ from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.pinplan import format_core_list
 
 PAUSE_S = 0.2
+QUERY_CHARS = 60
+SESSION_COLUMNS = ("blocking SQL session", "node", "waiters", "transaction", "")
 WORKER_COLUMNS = ("worker", "core", "load", "no core", "cmd/s", "latency", "p99", "log sync")
 
 
@@ -54,6 +56,7 @@ def format_report(report: TopReport, rows: int) -> Iterator[str]:
         yield from (f"  {part}" for part in report.limited_by.detail.split("; "))
     yield from (f"note: {note}" for note in report.notes)
     yield from _table([*WORKER_COLUMNS, "waiting clients"], [*map(_worker_row, report.workers)])
+    yield from _table(SESSION_COLUMNS, [*map(_session_row, report.blocking_sessions[:rows])])
     commands = [(*_consumer_row(one), _time_per_call(one), "") for one in report.commands[:rows]]
     yield from _table(["command", "time", "calls/s", "per call", ""], commands)
     for title, consumers in (("client", report.clients), ("key", report.keys)):
@@ -74,6 +77,14 @@ def _worker_row(one: WorkerActivity) -> list[str]:
     waiting = ", ".join(f"{reason} {mean:g}" for reason, mean in one.waiting.items()) or "-"
     load = f"{one.load:.0%}", f"{one.run_queue:.0%}", format_rate(one.commands_per_second)
     return [str(one.worker), format_core_list(one.cores) or "-", *load, *times, waiting]
+
+
+def _session_row(session: BlockingSession) -> list[str]:
+    age = f"{session.transaction_seconds:.1f} s" if session.transaction_seconds else "-"
+    query = " ".join(session.query.split())
+    detail = f"{session.state}, {session.address} user={session.user} name={session.application}: "
+    detail += query[:QUERY_CHARS] + "…" * (len(query) > QUERY_CHARS)
+    return [f"pid {session.pid}", str(session.node), str(session.waiters), age, detail]
 
 
 def _consumer_row(one: Consumer) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from nodedb_node import log
-from nodedb_node.clocks.system import now_us
+from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.config import Config, CpuSection, port_conflicts
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.families import FIXED, families_from_settings
@@ -290,6 +290,7 @@ class Supervisor:
             workers=plan.workers,
             supervisor_pid=os.getpid(),
             started_us=started_us,
+            started_wall_ms=wall_ms() - (now_us() - started_us) // 1000,
             node_id=data.node.node_id,
             cluster_id=data.node.cluster_id,
             node_generation=data.node.generation,

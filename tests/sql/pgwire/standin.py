@@ -17,6 +17,8 @@ from workers.engines.sql.parse.duckdb_text import for_duckdb_parser
 from workers.engines.sql.pgwire.balancer import ConnectionCounts
 from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dispatch import Dispatcher
+from workers.engines.sql.pgwire.live_facts import FactSource
+from workers.engines.sql.pgwire.pids import SessionNumbers
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
 from workers.engines.sql.session.state import StatementResult
@@ -98,20 +100,21 @@ def database():
 async def serve(port, db=None, tls=lambda: None, password=None, only_tls=False, connections_max=100, login_s=10.0):
     """A server that lets everybody in, or those with the password."""
     db, catalogs = db or database(), CatalogCache()
+    numbers = SessionNumbers(1, 0, 1, 0)
 
-    async def enter(user, database, given, address, local):
+    async def enter(user, database, given, connection):
         if password is not None and given is None:
             return None
         if password is not None and given != password:
             raise SqlError("28P01", f'password authentication failed for user "{user}"')
-        return Dispatcher(user, database, Session(db), catalogs)
+        return Dispatcher(user, database, Session(db), catalogs, FactSource(user, connection, numbers, None, None))
 
-    async def cancel(key):
-        server.cancel(key)
+    async def forward_cancel(request):
+        """There is no other server."""
 
     counts = ConnectionCounts(memfd_create("counts"), 0, 1)
     listening = socket.create_server(("127.0.0.1", port))
-    server = Server(enter, connections_max, login_s, tls, only_tls, counts, cancel)
+    server = Server(enter, connections_max, login_s, tls, only_tls, counts, numbers, forward_cancel)
     listening.setblocking(False)
     server.start(listening, [create_inbox()])
     return server, listening.getsockname()[1]

@@ -56,7 +56,7 @@ class Talk:
     def __init__(self, answer=lambda text, values: ROWS, local=True, tls=False, only=False, password=None):
         self.answer, self.password = answer, password
         self.asked, self.over, self.secured = [], False, False
-        self.protocol = Protocol(ConnectionSecurity(local, tls, only), b"12345678")
+        self.protocol = Protocol(ConnectionSecurity(local, tls, only), b"12345678", lambda: 1.0)
         self.talk = self.protocol.run_connection()
         self.next = next(self.talk)
 

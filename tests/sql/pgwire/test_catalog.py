@@ -23,6 +23,12 @@ ASKED = {
     "SELECT version() LIKE 'PostgreSQL 15%', current_user, current_database(), current_schema()": [
         (True, "ann", "shop", "public")
     ],
+    "SELECT pg_size_pretty(n) FROM unnest([10239, 10752, -20971520, NULL]) sizes(n)": [
+        ("10239 bytes",),
+        ("11 kB",),
+        ("-20 MB",),
+        (None,),
+    ],
     # psql
     "SELECT c.relname, pg_catalog.pg_get_userbyid(c.relowner) FROM pg_catalog.pg_class c "
     "LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace "

@@ -34,7 +34,7 @@ def may_locks_outlive_table(boot: BootParams) -> bool:
     return bool(boot.others or (boot.ports.sql and boot.workers > 1 and boot.generation > 1))
 
 
-def _workers_by_node(boot: BootParams) -> dict[int, int]:
+def workers_by_node(boot: BootParams) -> dict[int, int]:
     if boot.cluster is None:
         return {boot.node_number: boot.workers}
     return {node.number: boot.cluster.workers_of(node) for node in boot.others} | {boot.node_number: boot.workers}
@@ -85,7 +85,7 @@ class LockPlacement:
             return []
         if self._sidecar.cluster_apply_level < levels.SQL_RECLAIMS:
             return None
-        nodes = _workers_by_node(self._host.boot)
+        nodes = workers_by_node(self._host.boot)
         shares = [Share(node, worker, b"") for node, workers in nodes.items() for worker in range(workers)]
         return [partial(self._announce, AnnounceLockTable(term, self._place, share), {*nodes}) for share in shares]
 
@@ -101,14 +101,14 @@ class LockPlacement:
         try:
             link = self._sidecar.require_link()
         except Refused:  # without a process there are no sessions
-            return [*_workers_by_node(self._host.boot)]
+            return [*workers_by_node(self._host.boot)]
         until_s = self._host.loop.time() + LEASE_S
         while not self._is_routed_to(request.leader):
             if self._host.loop.time() > until_s:
                 raise Refused(NOT_HERE)
             await asyncio.sleep(ROUTE_S)
         await link.call(ReclaimLocks(request.term), None)
-        return [*_workers_by_node(self._host.boot)]
+        return [*workers_by_node(self._host.boot)]
 
     def _is_routed_to(self, leader: tuple[int, int]) -> bool:
         with suppress(Refused):

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import TypeVar, cast
 
 from nodedb_node import log
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.table import Table
-from workers.engines.sql.wire import DrainSessions
-from workers.sidecar.link import Link, Refused
+from workers.engines.sql.wire import DrainSessions, ListSessions, SignalSession
+from workers.sidecar.link import Link, ProcessExited, Refused
 from workers.sidecar.manager import OwningWorker, Sidecar
 
 STOPPING = "the node is shutting down: reconnect in a moment"
@@ -20,6 +21,7 @@ CUT_OFF = "the node cannot reach a majority of its cluster: connect to another"
 # Shares of [supervise] drain_ms. What remains of CLIENTS_SHARE (workers/runtime/shutdown.py) is for releasing locks.
 TRANSACTIONS_SHARE = 3 / 8
 COMMITS_SHARE = 9 / 16
+T = TypeVar("T")
 
 
 class PortGate:
@@ -53,6 +55,14 @@ class PortGate:
             raise SqlError("57P03", CUT_OFF)
         self._has_new_sessions = True
         self._link_with_sessions = self._sidecar.require_link()
+
+    async def ask_sessions(self, request: ListSessions | SignalSession, reply_type: type[T]) -> T | None:
+        """Returns None if no running process has had a login. Raises Refused."""
+        if self._link_with_sessions is None or self._link_with_sessions.is_closed:
+            return None
+        with suppress(ProcessExited):
+            return cast(T, await self._link_with_sessions.call(request, reply_type))
+        return None
 
     async def close_for_shutdown(self) -> None:
         """Refuses logins, and returns when all sessions have ended and their locks are released."""

@@ -42,7 +42,6 @@ from workers.engines.sql.session.state import CommitMode, StatementResult
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (
-    CancelStatement,
     CatalogChange,
     Changes,
     Denied,
@@ -52,6 +51,7 @@ from workers.engines.sql.wire import (
     GetPortConfig,
     GetTableStats,
     ListChanges,
+    ListSessions,
     ListVisible,
     MayWrite,
     OpenTables,
@@ -61,6 +61,8 @@ from workers.engines.sql.wire import (
     ReclaimLocks,
     Reload,
     RunCommand,
+    SignalOutcome,
+    SignalSession,
     ToSql,
     Unload,
     Visible,
@@ -121,8 +123,10 @@ class Process:
                 return self._run_sql_command(asked)
             case Disconnect() as wanted:
                 return 0 if self.port is None else self.port.disconnect(wanted)
-            case CancelStatement(key):
-                return 0 if self.port is None else self.port.cancel(key)
+            case SignalSession() as request:
+                return SignalOutcome.NOT_FOUND if self.port is None else self.port.signal(request)
+            case ListSessions():
+                return [] if self.port is None else self.port.list_sessions(self.home.place[0])
             case DrainSessions() as order:
                 return self._drain_sessions(order)
             case ReclaimLocks(term):

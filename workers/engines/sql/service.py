@@ -30,6 +30,7 @@ from workers.engines.sql.rights_cache import ChangeCounter
 from workers.engines.sql.run.isolation import PauseLength, Sequencer, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
+from workers.engines.sql.session_directory import SessionDirectory
 from workers.engines.sql.wire import (
     AnnounceLockTable,
     AnswerQuery,
@@ -37,7 +38,6 @@ from workers.engines.sql.wire import (
     Authenticate,
     AuthResult,
     CallLockTable,
-    CancelStatement,
     CatalogChange,
     Changes,
     ClaimTables,
@@ -48,11 +48,15 @@ from workers.engines.sql.wire import (
     EndSqlClients,
     Gather,
     GetDefinitions,
+    GetNodeState,
     GetPortConfig,
+    GetRights,
     GetTableStats,
     ListChanges,
+    ListSessions,
     ListVisible,
     MayWrite,
+    NodeState,
     OpenTables,
     PauseTransactions,
     PeerReply,
@@ -63,8 +67,10 @@ from workers.engines.sql.wire import (
     Redefine,
     Reload,
     RestoreTables,
+    Rights,
     RunCommand,
     Series,
+    SignalSession,
     TableStats,
     ToWorker,
     Unload,
@@ -116,6 +122,7 @@ class SqlService:
     def __init__(self, host: OwningWorker, feed: ChangeFeed, peers: ClusterClient) -> None:
         self._host, self._call, self._ask, self._shares = host, peers.call, peers.ask, peers.shares
         self._peers = peers
+        self.has_port = bool(host.boot.ports.sql)
         self._turns = itertools.count()
         host.engine.protect_tables(None)
         self.sidecar = Sidecar[Table](host, feed, TABLES, self._handle_request, OpenTables)
@@ -134,6 +141,8 @@ class SqlService:
         self._pause_length = PauseLength()
         self.claims = Claims()
         self.locks = LockPlacement(host, peers, self.sidecar, lambda: self.sequencer.resume(0)[:TERM_BYTES])
+        self.directory = SessionDirectory(host, peers, self.gate, self.locks.server)
+        self.rights: Callable[[bytes], Rights]
         self.is_mirror: Callable[[], bool]
         # Returns the tables that a user may read.
         self.visible: Callable[[bytes, frozenset[str] | None, int], Awaitable[Visible]]
@@ -209,7 +218,7 @@ class SqlService:
             return 0
         return sum(await asyncio.gather(*(self._interrupt_clients(n, wanted) for n in range(self._host.boot.workers))))
 
-    async def _interrupt_clients(self, worker: int, wanted: Disconnect | CancelStatement) -> int:
+    async def _interrupt_clients(self, worker: int, wanted: Disconnect) -> int:
         request = EndSqlClients(wanted, Share(self._host.boot.node_number, worker, b""))
         return msgspec.msgpack.decode(await self._ask(worker, request), type=int)
 
@@ -244,6 +253,8 @@ class SqlService:
             with suppress(Refused):  # without a process there are no connections
                 return await self.sidecar.require_link().call(request.wanted, int)
             return 0
+        if request.about_sessions is not None:
+            return await self.directory.answer(request.about_sessions)
         vshards = request.share.vshards
         for number in self.sidecar.suspended.intersection(request.tables):
             self.sidecar.rescan(number)
@@ -321,8 +332,19 @@ class SqlService:
             case Series(vshard, words):
                 worker = worker_of_vshard(vshard, self._host.boot.groups, self._host.boot.workers)
                 return self._call(worker, vshard, [b"nd.series", b"0", b"2", *words])
-            case CancelStatement(key) as wanted:
-                return self._interrupt_clients(key[0] % self._host.boot.workers, wanted)
+            case request:
+                return self._handle_port_request(request)
+
+    def _handle_port_request(self, request: ToWorker) -> Any:
+        match request:
+            case SignalSession():
+                return self.directory.signal(request)
+            case ListSessions():
+                return self.directory.list_sessions(request)
+            case GetRights(user):
+                return self.rights(user)
+            case GetNodeState():
+                return NodeState(self._host.boot.started_wall_ms, self.is_mirror())
             case GetPortConfig():
                 return self._port_config()
             case PortOpened():
@@ -355,6 +377,7 @@ class SqlService:
             port=boot.ports.sql,
             connections_max=boot.config.sql.connections_max,
             clients=boot.config.clients,
+            node=boot.node_number,
             worker=boot.worker,
             inboxes=boot.inboxes["sql"],
             counts_fd=boot.sql_counts_fd,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from enum import IntEnum
+
 from msgspec import Struct
 
 from nodedb_node.config import ClientsSection
 from nodedb_node.host.inboxes import Inbox
 from nodedb_node.membership import levels
 from workers.engines.sql.locks.leases import LockCall
+from workers.engines.sql.locks.table import ListedLock, Owner
 from workers.engines.sql.schema.table import Table
 from workers.sidecar.wire import Share
 
@@ -88,11 +91,59 @@ class Disconnect(Struct, frozen=True, tag="disconnect"):
     only_unfinished: bool = False  # only those with unread rows of a cursor, or uncommitted writes
 
 
-class CancelStatement(Struct, frozen=True, tag="cancel"):
-    """Cancel the statement of the connection with this key, whose first byte is its worker. The process that got the
-    request sends it to its own worker, which passes it on. Reply: the number of such connections."""
+class SignalSession(Struct, frozen=True, tag="signal"):
+    """Cancel a session's statement, or end the session. An SQL process sends it to its worker, which passes it on to
+    the session's worker and process. Reply: SignalOutcome."""
 
-    key: bytes
+    pid: int
+    terminates: bool = False
+    secret: bytes = b""  # of a cancel request, which has no user
+    user: bytes | None = None
+    is_administrator: bool = False  # set by the first worker
+
+
+class SignalOutcome(IntEnum):
+    NOT_FOUND = 0
+    SENT = 1
+    DENIED = 2
+
+
+class ListSessions(Struct, frozen=True, tag="sessions"):
+    """List sessions of the PostgreSQL port. Reply: SessionListing from a worker, a list of SessionInfo from a
+    process."""
+
+    user: bytes  # who asks
+
+
+class SessionInfo(Struct, frozen=True, array_like=True):
+    """A session of the PostgreSQL port. Times are seconds since 1970, or 0."""
+
+    pid: int
+    node: int
+    owner: Owner  # its name in the lock table
+    user: str
+    database: str
+    application: str
+    host: str
+    port: int
+    state: str  # as in pg_stat_activity
+    client_wait: str  # ClientRead, ClientWrite or empty
+    query: str
+    connected_s: float
+    transaction_began_s: float
+    query_began_s: float
+    state_changed_s: float
+
+
+class SessionListing(Struct, frozen=True):
+    sessions: list[SessionInfo] = []
+    locks: list[ListedLock] | None = None  # None without an answer from the lock table
+    gaps: list[str] = []  # tells the user what is missing
+    only_user: bytes | None = None  # the user who asked, unless it is an administrator
+
+    def shows(self, session: SessionInfo | None) -> bool:
+        """Whether the user may see a session and its locks. None stands for a holder that is not listed."""
+        return self.only_user is None or (session is not None and session.user.encode() == self.only_user)
 
 
 class ReclaimLocks(Struct, frozen=True, tag="reclaim"):
@@ -117,7 +168,8 @@ ToSql = (
     | Reload
     | Unload
     | Disconnect
-    | CancelStatement
+    | SignalSession
+    | ListSessions
     | ReclaimLocks
     | DrainSessions
 )
@@ -254,6 +306,26 @@ class PeerReply(Struct, frozen=True, array_like=True):
     answer: bytes
 
 
+class GetRights(Struct, frozen=True, tag="rights"):
+    """Request what a user may do with the tables, for the catalog. Reply: Rights."""
+
+    user: bytes
+
+
+class Rights(Struct, frozen=True):
+    privileges: dict[str, list[str]]  # by table, with PostgreSQL's names
+    may_create: bool  # owned tables of any name
+
+
+class GetNodeState(Struct, frozen=True, tag="node-state"):
+    """Reply: NodeState."""
+
+
+class NodeState(Struct, frozen=True):
+    started_ms: int
+    is_mirror: bool
+
+
 class GetPortConfig(Struct, frozen=True, tag="listen"):
     """Request the PostgreSQL port's settings. Reply: PortConfig, or null if the node has no such port."""
 
@@ -265,6 +337,7 @@ class PortConfig(Struct, frozen=True):
     port: int
     connections_max: int
     clients: ClientsSection
+    node: int
     worker: int
     inboxes: list[Inbox]  # by worker; the process has inherited these descriptors, and the next
     counts_fd: int
@@ -309,7 +382,10 @@ ToWorker = (
     | PortActivity
     | Gather
     | Series
-    | CancelStatement
+    | SignalSession
+    | ListSessions
+    | GetRights
+    | GetNodeState
     | GetPortConfig
     | PortOpened
     | Authenticate
@@ -416,9 +492,9 @@ Question = TakeSnapshot | Scan | Fragment | Release | FetchByKey
 
 
 class EndSqlClients(Struct, frozen=True, tag="sql-end"):
-    """Ask a worker of this node to close or interrupt connections of the PostgreSQL port. Reply: their number."""
+    """Ask a worker of this node to close connections of the PostgreSQL port. Reply: their number."""
 
-    wanted: Disconnect | CancelStatement
+    wanted: Disconnect
     share: Share
 
 
@@ -451,6 +527,8 @@ class AskTables(Struct, frozen=True, tag="sql"):
     tables: list[int]
     question: bytes
     share: Share
+    # Takes the place of `question`. It is no request of its own, because older workers cannot decode unknown ones.
+    about_sessions: ListSessions | SignalSession | None = None
 
 
 class AnswerQuery(Struct, frozen=True, tag="sql query"):

@@ -9,13 +9,14 @@ import msgspec
 
 from nodedb_node.admin.activity import (
     NO_BOTTLENECK,
+    BlockingSession,
     Consumer,
     TopReport,
     busiest_commands,
     find_wait_bottleneck,
     worker_activity,
 )
-from nodedb_node.clocks.system import now_us
+from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import Kind
 from nodedb_node.native.costs import Cost
 from nodedb_node.native.kernels import slot_of_key
@@ -23,6 +24,8 @@ from nodedb_node.native.metrics import read_command_counters, read_counters
 from nodedb_node.routing.table import SLOTS, vshard_of_slot
 from workers import resp
 from workers.acl.user import READ
+from workers.engines.sql.locks.listing import root_blockers
+from workers.engines.sql.wire import ListSessions
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.clients import client_list_lines
@@ -180,6 +183,35 @@ async def _busiest_clients(ctx: HandlerContext, profiles: list[Profile], seconds
     return found
 
 
+async def _blocking_sessions(ctx: HandlerContext, notes: list[str]) -> list[BlockingSession]:
+    """Adds to `notes` what it cannot show."""
+    listing = await ctx.sql.directory.list_sessions(ListSessions(ctx.user))
+    notes += listing.gaps
+    sessions = {session.owner: session for session in listing.sessions}
+    blocking = list[BlockingSession]()
+    for owner, waiters in root_blockers(listing.locks or ()).most_common(TOP_COUNT):
+        if (session := sessions.get(owner)) is None:
+            notes.append(f"an SQL command, or a session that is not listed, keeps {waiters} waiting")
+        elif not listing.shows(session):
+            notes.append(f"another user's SQL session keeps {waiters} waiting")
+        else:
+            began_s = session.transaction_began_s
+            blocking.append(
+                BlockingSession(
+                    pid=session.pid,
+                    node=session.node,
+                    waiters=waiters,
+                    transaction_seconds=max(0, wall_ms() / 1000 - began_s) if began_s else 0,
+                    state=session.state,
+                    user=session.user,
+                    application=session.application,
+                    address=f"{session.host}:{session.port}",
+                    query=session.query,
+                )
+            )
+    return blocking
+
+
 async def _profile_worker(ctx: HandlerContext, worker: int, duration_ms: int) -> Profile | None:
     """Returns None if the worker does not answer."""
     own = client_id(ctx.worker, ctx.session.gen)
@@ -211,6 +243,8 @@ async def latency_top(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if not (known := ctx.access.find_user(ctx.user)) or not known.user.may_access_prefix(b"", READ, "latency|top"):
         notes.append("keys that this user may not read are left out")
     profiled_s = max((one.totals["ms"] for one in profiles), default=duration_ms) / 1000
+    awaits_locks = ctx.sql.has_port and any("locks" in worker.waiting for worker in activity)
+    blocking_sessions = await _blocking_sessions(ctx, notes) if awaits_locks else []
     report = TopReport(
         seconds=seconds,
         limited_by=find_wait_bottleneck(activity, commands) or NO_BOTTLENECK,
@@ -219,6 +253,7 @@ async def latency_top(ctx: HandlerContext, argv: list[bytes]) -> bytes:
         clients=await _busiest_clients(ctx, profiles, profiled_s),
         keys=list(_busiest_keys(profiles, profiled_s)),
         notes=notes,
+        blocking_sessions=blocking_sessions,
     )
     return resp.bulk(msgspec.json.encode(report))
 

@@ -29,7 +29,7 @@ from workers.engines.sql.parse.scanner import (
     scan,
 )
 from workers.engines.sql.schema import claims
-from workers.engines.sql.schema.table import ENUM, Table
+from workers.engines.sql.schema.table import ENUM, ROWS_PREFIX, Table
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import (
     CatalogChange,
@@ -40,6 +40,7 @@ from workers.engines.sql.wire import (
     MayWrite,
     Redefine,
     RestoreTables,
+    Rights,
     RunCommand,
     Visible,
 )
@@ -66,9 +67,31 @@ class AuthorizedCatalog:
     def __init__(self, access: AccessControl, service: SqlService, shared: SharedDocument[EngineCatalog]) -> None:
         self._access, self._service, self._shared = access, service, shared
 
-    def _may_run_sql(self, user: bytes) -> bool:
+    def may_run(self, user: bytes, command: list[bytes]) -> bool:
         known = self._access.find_user(user)
-        return known is not None and self._access.check_command_permission(known, [b"sql", b""])[0] == OK
+        return known is not None and self._access.check_command_permission(known, command)[0] == OK
+
+    def _may_run_sql(self, user: bytes) -> bool:
+        return self.may_run(user, [b"sql", b""])
+
+    def rights(self, user: bytes) -> Rights:
+        """What the user may do with each table, provided that it may read it."""
+        known = self._access.find_user(user)
+
+        def may_write(prefix: str, commands: list[str]) -> bool:
+            if known is None or not commands:
+                return False
+            return all(known.user.may_access_prefix(prefix.encode(), WRITE, command) for command in commands)
+
+        privileges = dict[str, list[str]]()
+        for table in self._service.declared:
+            writes = [verb for verb in ALL_WRITES if may_write(table.prefix, table.required_acl_commands([verb]))]
+            implied = ["TRUNCATE"] * ("DELETE" in writes) + ["REFERENCES"] * (len(writes) == len(ALL_WRITES))
+            privileges[table.name] = ["SELECT", *writes, *implied]
+        all_rows = ROWS_PREFIX.partition("{")[0]
+        return Rights(
+            privileges, self._has_prefix_access(user, all_rows, READ) and may_write(all_rows, ["sql", "hset"])
+        )
 
     def _has_prefix_access(self, user: bytes, prefix: str, access: int) -> bool:
         """Whether the user has this access to all keys with the prefix. Aggregates would otherwise leak hidden rows."""

@@ -55,7 +55,7 @@ class LockClient:
 
     def __init__(self, place: tuple[int, int], send: Callable[[LockCall], Awaitable[LockReply | None]]) -> None:
         """`send` calls the lock table, and raises Refused."""
-        self._number, self._place, self._send = secrets.randbits(62), place, send
+        self.number, self._place, self._send = secrets.randbits(62), place, send
         self.numbers = itertools.count(1)  # for sessions and tickets
         self.waits = Watchdog()  # for the sessions
         self.answered_s = 0.0  # the time of the last reply, or of a new table's announcement
@@ -142,7 +142,7 @@ class LockClient:
 
     async def _call_lock_table(self, serial: int, operations: list[Acquire | int]) -> bool:
         """Calls the lock table once, and returns whether it replied."""
-        call = LockCall(self._number, self._place, self._registration, self._received, serial, operations)
+        call = LockCall(self.number, self._place, self._registration, self._received, serial, operations)
         now = asyncio.get_running_loop().time
         begun_s = now()
         left_s = self._trusted_until_s - begun_s

@@ -9,12 +9,13 @@ meanwhile, if it comes from the directly preceding table and its lease there has
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from msgspec import Struct
 
-from workers.engines.sql.locks.table import Acquire, LockTable, Outcome
+from workers.engines.sql.locks.table import Acquire, ListedLock, LockTable, Outcome
 
 LEASE_S = 10.0
 LOSS_KEY = b"sql:index:{3560}:locks lost"  # a key in vShard 0 that is written before a lost lock is granted again
@@ -87,6 +88,12 @@ class LeasedLockTable:
                 for operation in call.operations:
                     self._apply_operation(call.client, operation, now_s)
         self._queue_outcomes()
+
+    def list_locks(self) -> Iterator[ListedLock]:
+        yield from self._table.list_locks()
+        for (client, _), wanted in self._postponed.items():
+            for name, strength in wanted.locks:
+                yield ListedLock(name, (client, wanted.session), strength, False)
 
     def has_news(self, call: LockCall) -> bool:
         """Whether a poll should be answered at once."""

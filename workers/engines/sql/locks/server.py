@@ -7,6 +7,7 @@ of LOSS_KEY has ended, so a transaction that relies on a lost lock cannot commit
 from __future__ import annotations
 
 import asyncio
+import itertools
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -19,6 +20,7 @@ from workers.engines.sql.locks.leases import (
     LockCall,
     LockReply,
 )
+from workers.engines.sql.locks.table import ListedLock
 from workers.resp import ReplyError
 from workers.sidecar.link import Refused
 from workers.tasks import Tasks
@@ -92,6 +94,13 @@ class LockServer:
         except (ReplyError, TimeoutError):
             return False
         return True
+
+    def list_locks(self, count_max: int) -> list[ListedLock] | None:
+        """Returns None unless this worker has the lock table."""
+        if (leadership := self._leadership()) is None:
+            return None
+        is_current = leadership.term == self._leases.leadership.term
+        return list(itertools.islice(self._leases.list_locks(), count_max)) if is_current else []
 
     def _wake_pollers(self) -> None:
         while self._leases.notified:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from workers.engines.sql.deadlines import Deadline
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import CALL_S, LOCKS_MAX, LockClient, Request
-from workers.engines.sql.locks.table import Acquire, Outcome, Strength
+from workers.engines.sql.locks.table import Acquire, Outcome, Owner, Strength
 
 Wanted = Mapping[str, Strength]  # lock modes by lock name
 
@@ -62,6 +62,10 @@ class SessionLocks:
         self._requests = list[tuple[int, Request]]()  # the transaction's requests, with their step numbers
         self._held = dict[str, Strength]()  # the transaction's lock modes, by lock name
         self._advisory = list[Request]()  # advisory locks that outlast the transaction
+
+    @property
+    def owner(self) -> Owner:
+        return self._client.number, self._session
 
     @property
     def is_waiting(self) -> bool:

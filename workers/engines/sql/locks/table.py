@@ -6,6 +6,7 @@ are served in their order of arrival, unless that order alone would cause a dead
 
 from __future__ import annotations
 
+import itertools
 from collections import defaultdict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from enum import IntEnum
 from msgspec import Struct
 
 Owner = tuple[int, int]  # a client, which is an SQL process, and one of its sessions
+ALWAYS_LISTED = "table ", "advisory ", "block "
 
 
 class Strength(IntEnum):
@@ -47,6 +49,16 @@ class Acquire(Struct, frozen=True, array_like=True):
     is_reclaim: bool = False  # an earlier registration has granted it; older nodes omit and ignore this
 
 
+class ListedLock(Struct, frozen=True, array_like=True):
+    """A lock that a session holds or waits for."""
+
+    name: str
+    owner: Owner
+    strength: Strength
+    is_granted: bool
+    skips_queue: bool = False
+
+
 @dataclass(eq=False, slots=True)
 class _Request:
     owner: Owner
@@ -73,6 +85,16 @@ class LockTable:
 
     def waiting_tickets(self, client: int) -> list[int]:
         return [ticket for one, ticket in self._requests if one == client]
+
+    def list_locks(self) -> Iterator[ListedLock]:
+        """Yields each lock's holders and then its queue, beginning with the locks that have one. As in PostgreSQL, the
+        locks of rows are left out while nobody waits for them."""
+        uncontended = (name for name in self._holders if name.startswith(ALWAYS_LISTED) and name not in self._queues)
+        for name in itertools.chain(self._queues, uncontended):
+            for holder, strength in self._holders.get(name, {}).items():
+                yield ListedLock(name, holder.owner, strength, True)
+            for waiter in self._queues.get(name, ()):
+                yield ListedLock(name, waiter.owner, waiter.next_lock[1], False, waiter.skips_queue)
 
     def acquire(self, client: int, wanted: Acquire) -> None:
         request = self._requests[client, wanted.ticket] = _Request((client, wanted.session), wanted)

@@ -15,6 +15,7 @@ from datetime import datetime
 from typing import Any
 
 import duckdb
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -23,7 +24,16 @@ from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import CLOSED
 from workers.engines.sql.pgwire import catalog_rows
-from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, HELPERS, INFORMATION, KINDS, MACROS, PG, VIEWS
+from workers.engines.sql.pgwire.catalog_tables import (
+    CLASS_IDS,
+    HELPERS,
+    INFORMATION,
+    LIVE,
+    MACROS,
+    PG,
+    VIEWS,
+    parse_table_listing,
+)
 from workers.engines.sql.pgwire.dialect import VECTORS, Tables, name_array_column_positions, translate_query
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.rewrite import functions
@@ -80,13 +90,21 @@ class CatalogView(CancellableTask):
         self._catalog, self._user, self._database, self._dialect = catalog, user, database, settings.dialect
         self._settings = settings.all()
 
-    def run_query(self, question: Statement, parameters: Sequence[str | None], now: datetime | None = None) -> pa.Table:
-        """Runs a catalog query, blocking its thread. `now` is the start of the transaction. Raises SqlError."""
+    def run_query(
+        self,
+        question: Statement,
+        parameters: Sequence[str | None],
+        now: datetime | None = None,
+        facts: dict[str, Any] | None = None,
+    ) -> pa.Table:
+        """Runs a catalog query, blocking its thread. `now` is the start of the transaction, and `facts` are the
+        variables of live_facts.py. Raises SqlError."""
         text, cursor = translate_query(question.text), self._catalog.connect(self._dialect)
         try:
             with self.running(cursor):
                 variables = {"user": self._user, "database": self._database, "zone": self._dialect.zone}
                 variables |= {"settings": json.dumps(self._settings), "schema": "public"}
+                variables |= {name: msgspec.json.encode(fact).decode() for name, fact in (facts or {}).items()}
                 for name, value in variables.items():
                     cursor.execute(f"SET VARIABLE {name} = {quote_literal(value)}")
                 cursor.execute(SEARCH)
@@ -114,25 +132,19 @@ def _format_catalog_arrays(rows: pa.Table, of_names: list[int]) -> pa.Table:
 # ---- making one ----
 
 
-def _parse_table_listing(text: str) -> dict[str, dict[str, str]]:
-    """Parses a listing in catalog_tables.py into column types, by table and column."""
-    found = {}
-    for name, *columns in map(str.split, text.strip().replace("\n ", " ").splitlines()):
-        parts = [column.partition(":") for column in columns]
-        found[name] = {column: KINDS[kind] for column, _, kind in parts}
-    return found
-
-
 class CatalogScript:
     """Collects the SQL that builds a catalog. Omitted columns default to 0, false or an empty string."""
 
     def __init__(self) -> None:
         self.statements = ["CREATE SCHEMA pg", "CREATE SCHEMA info", "CREATE SCHEMA public", SEARCH, JSONB]
-        self._tables = _parse_table_listing(PG) | _parse_table_listing(HELPERS)
+        self._tables = parse_table_listing(PG) | parse_table_listing(HELPERS)
         self._rows = dict[str, list[str]]()
-        for schema, tables in (("pg", self._tables), ("info", _parse_table_listing(INFORMATION))):
+        for schema, tables in (("pg", self._tables), ("info", parse_table_listing(INFORMATION))):
             for name, columns in tables.items():
                 self.statements.append(f"CREATE TABLE {schema}.{name} ({', '.join(map(' '.join, columns.items()))})")
+        for name, columns in parse_table_listing(LIVE).items():
+            rows = f"from_json(coalesce(getvariable('{name}'), '[]'), '{json.dumps([columns])}')"
+            self.statements.append(f"CREATE VIEW pg.{name} AS SELECT item.* FROM (SELECT unnest({rows}) AS item)")
 
     def add(self, table: str, /, **row: object) -> None:
         values = (_sql_literal(row.get(name, EMPTY.get(kind))) for name, kind in self._tables[table].items())

@@ -1,7 +1,7 @@
-"""The definitions, for duckdb, of the PostgreSQL catalog tables and functions that clients use. Data only.
+"""The definitions, for duckdb, of the PostgreSQL catalog tables and functions that clients use. Pure.
 
 The columns are those of PostgreSQL 15. A letter after a column's name gives its type: i = integer, l = bigint, o =
-object id, b = boolean, a = array of text, n = array of integers, f = float. Text needs no letter.
+object id, b = boolean, a = array of text, n = array of integers, f = float, t = timestamptz. Text needs no letter.
 """
 
 KINDS = {
@@ -13,6 +13,7 @@ KINDS = {
     "a": "VARCHAR[]",
     "n": "INTEGER[]",
     "f": "DOUBLE",
+    "t": "TIMESTAMPTZ",
 }
 
 CLASS_IDS = {  # the object ids of the catalog's own tables
@@ -77,7 +78,6 @@ pg_operator oid:o oprname oprnamespace:o oprowner:o oprkind oprleft:o oprright:o
 pg_aggregate aggfnoid:o aggkind aggnumdirectargs:i
 pg_auth_members oid:o roleid:o member:o grantor:o admin_option:b
 pg_db_role_setting setdatabase:o setrole:o setconfig:a
-pg_locks locktype database:o relation:o pid:i mode granted:b
 pg_conversion oid:o conname connamespace:o conowner:o conforencoding:i contoencoding:i conproc condefault:b
 pg_default_acl oid:o defaclrole:o defaclnamespace:o defaclobjtype defaclacl:a
 pg_ts_config oid:o cfgname cfgnamespace:o cfgowner:o cfgparser:o
@@ -104,6 +104,16 @@ HELPERS = """
 titles titled:o short_title title
 definitions defined:o texts:a
 serials serial_table serial_column serial_name
+"""
+
+# Views whose rows come with each query, in a variable of the same name (live_facts.py).
+LIVE = """
+pg_stat_activity datid:o datname pid:i leader_pid:i usesysid:o usename application_name client_addr client_hostname
+ client_port:i backend_start:t xact_start:t query_start:t state_change:t wait_event_type wait_event state backend_xid
+ backend_xmin query_id:l query backend_type node:i
+pg_locks locktype database:o relation:o page:i tuple:i virtualxid transactionid classid:o objid:o objsubid:i
+ virtualtransaction pid:i mode granted:b fastpath:b waitstart:t key
+sizes sized own_bytes:l indexes_bytes:l
 """
 
 INFORMATION = """
@@ -167,9 +177,8 @@ info.referential_constraints AS SELECT COLUMNS('^constraint_'), table_catalog AS
   delete_rule FROM pg.constraints c WHERE contype = 'f';
 info.check_constraints AS SELECT COLUMNS('^constraint_'), conbin AS check_clause FROM pg.constraints WHERE contype =
   'c';
-pg.pg_stat_activity AS SELECT 1 AS datid, getvariable('database') AS datname, 1 AS pid, getvariable('user') AS
-  usename, '' AS application_name, 'active' AS state, '' AS query WHERE false;
-pg.pg_stat_database AS SELECT 1 AS datid, getvariable('database') AS datname, 1 AS numbackends;
+pg.pg_stat_database AS SELECT 1 AS datid, getvariable('database') AS datname, getvariable('session_count')::INTEGER AS
+  numbackends;
 pg.pg_settings AS SELECT 'server_version' AS name, '15.0' AS setting, CAST(NULL AS VARCHAR) AS unit, '' AS category,
   '' AS short_desc, 'internal' AS context, 'string' AS vartype, 'default' AS source UNION ALL SELECT
   'max_index_keys', '32', NULL, '', '', 'internal', 'integer', 'default' UNION ALL SELECT
@@ -214,8 +223,8 @@ info.columns AS SELECT getvariable('database') AS table_catalog, 'public' AS tab
   LEFT JOIN pg.pg_depend ON refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
   LEFT JOIN pg.pg_sequence ON seqrelid = objid ORDER BY attrelid, attnum;
 info.table_privileges AS SELECT getvariable('user') AS grantor, getvariable('user') AS grantee, table_catalog,
-  table_schema, table_name, 'SELECT' AS privilege_type, 'NO' AS is_grantable, 'YES' AS with_hierarchy FROM
-  info.tables;
+  table_schema, table_name, unnest(privileges_on(oid)) AS privilege_type, 'NO' AS is_grantable, 'YES' AS with_hierarchy
+  FROM info.tables JOIN pg.pg_class ON relname = table_name AND relnamespace = 2200 AND relkind = 'r';
 info.role_table_grants AS SELECT * FROM info.table_privileges
 """
 
@@ -272,36 +281,25 @@ pg_options_to_table(x) AS TABLE SELECT split_part(one, '=', 1) AS option_name, o
 pg_encoding_to_char(x) AS 'UTF8';
 pg_char_to_encoding(x) AS 6;
 pg_tablespace_location(x) AS '';
-pg_total_relation_size(x) AS CAST(0 AS BIGINT);
-pg_relation_size(x) AS CAST(0 AS BIGINT), (x, y) AS CAST(0 AS BIGINT);
-pg_table_size(x) AS CAST(0 AS BIGINT);
-pg_indexes_size(x) AS CAST(0 AS BIGINT);
-pg_database_size(x) AS CAST(0 AS BIGINT);
-pg_size_pretty(x) AS format_bytes(CAST(x AS BIGINT));
-pg_backend_pid() AS 1;
-pg_is_in_recovery() AS false;
+fact(variable, field) AS json_extract_string(getvariable(variable)::VARCHAR, '/' || field)::VARCHAR;
+pg_backend_pid() AS fact('connection', 'pid')::INTEGER;
+pg_blocking_pids(x) AS CASE WHEN x IS NOT NULL THEN coalesce(fact('blockers', x::INTEGER), '[]')::INTEGER[] END;
+pg_is_in_recovery() AS fact('node', 'is_mirror')::BOOLEAN;
 pg_is_wal_replay_paused() AS false;
-pg_postmaster_start_time() AS CAST(NULL AS TIMESTAMPTZ);
+pg_postmaster_start_time() AS to_timestamp(fact('node', 'started_ms')::DOUBLE / 1000);
 pg_my_temp_schema() AS 0;
 pg_is_other_temp_schema(x) AS false;
-has_table_privilege(a, b) AS true, (a, b, c) AS true;
-has_schema_privilege(a, b) AS true, (a, b, c) AS true;
-has_database_privilege(a, b) AS true, (a, b, c) AS true;
-has_column_privilege(a, b, c) AS true, (a, b, c, d) AS true;
-has_any_column_privilege(a, b) AS true, (a, b, c) AS true;
-has_function_privilege(a, b) AS true, (a, b, c) AS true;
-has_sequence_privilege(a, b) AS true, (a, b, c) AS true;
-has_type_privilege(a, b) AS true, (a, b, c) AS true;
-pg_has_role(a, b) AS true, (a, b, c) AS true;
-inet_server_addr() AS CAST(NULL AS VARCHAR);
-inet_server_port() AS CAST(NULL AS BIGINT);
-inet_client_addr() AS CAST(NULL AS VARCHAR);
-txid_current() AS 1;
+inet_server_addr() AS fact('connection', 'server_host');
+inet_server_port() AS fact('connection', 'server_port')::INTEGER;
+inet_client_addr() AS fact('connection', 'client_host');
+inet_client_port() AS fact('connection', 'client_port')::INTEGER;
+txid_current() AS getvariable('transaction_id')::BIGINT;
 array_lower(a, n) AS CASE WHEN len(a) > 0 THEN 1 END;
 array_upper(a, n) AS CASE WHEN len(a) > 0 THEN len(a) END;
 parse_ident(x) AS string_split(replace(x, '"', ''), '.');
 _pg_expandarray(a) AS unnest(list_transform(a, lambda value, place: {'x': value, 'n': place}));
-pg_get_keywords() AS TABLE SELECT keyword_name AS word, 'R' AS catcode, '' AS catdesc FROM duckdb_keywords();
+pg_get_keywords() AS TABLE SELECT keyword_name AS word, upper(keyword_category[1]) AS catcode, keyword_category AS
+  catdesc FROM duckdb_keywords();
 quote_ident(x) AS CASE WHEN regexp_full_match(x, '[a-z_][a-z0-9_$]*') THEN x ELSE '"' || replace(x, '"', '""') ||
   '"' END;
 quote_literal(x) AS '''' || replace(x, '''', '''''') || '''';
@@ -315,7 +313,49 @@ type_name(x) AS coalesce((SELECT min(title) FROM pg.titles WHERE titled = x), x:
 regnamespace(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(_id) FROM pg.pg_namespace _(_id, _name)
   WHERE _name = last_name(x)));
 namespace_name(x) AS coalesce((SELECT min(_name) FROM pg.pg_namespace _(_id, _name) WHERE _id = x), x::VARCHAR);
+stored_bytes(x, of_rows, of_indexes) AS (SELECT max(coalesce(own_bytes * of_rows + indexes_bytes * of_indexes, 0)) FROM
+  (SELECT oid, relname FROM pg.pg_class) _(_id, _name) LEFT JOIN pg.sizes ON sized = _name
+  WHERE _id = TRY_CAST(x AS UINTEGER) OR lower(_name) = last_name(x))::BIGINT;
+pg_total_relation_size(x) AS stored_bytes(x, 1, 1);
+pg_relation_size(x) AS stored_bytes(x, 1, 0), (x, fork) AS stored_bytes(x, 1, 0) * (fork = 'main')::INTEGER;
+pg_table_size(x) AS stored_bytes(x, 1, 0);
+pg_indexes_size(x) AS stored_bytes(x, 0, 1);
+pg_database_size(x) AS getvariable('database_bytes')::BIGINT;
+size_in(x, bits) AS round(x::DOUBLE / pow(2, bits), 0)::BIGINT;
+pg_size_pretty(x) AS list_transform([x::BIGINT], lambda n: CASE WHEN abs(n) < 10240 THEN n || ' bytes'
+  WHEN abs(size_in(n, 10)) < 10240 THEN size_in(n, 10) || ' kB' WHEN abs(size_in(n, 20)) < 10240 THEN size_in(n, 20) ||
+  ' MB' WHEN abs(size_in(n, 30)) < 10240 THEN size_in(n, 30) || ' GB' WHEN abs(size_in(n, 40)) < 10240 THEN
+  size_in(n, 40) || ' TB' ELSE size_in(n, 50) || ' PB' END)[1];
+is_own_role(x) AS x::VARCHAR IN ('10', getvariable('user'));
+for_role(x, answer) AS CASE WHEN is_own_role(x) THEN answer WHEN x::VARCHAR = 'public' THEN false WHEN x IS NOT NULL
+  THEN error('SQLSTATE 0A000: the catalog has only the privileges of the current user') END;
+includes_privilege(held, wanted) AS list_has_any(held, string_split(upper(replace(wanted, ' ', '')), ','));
+privileges_on(x) AS CASE WHEN x < 16384 THEN ['SELECT'] ELSE
+  from_json(coalesce(fact('rights', x - x % 2048), '[]'), '["VARCHAR"]') END;
+has_privilege_on(x, wanted) AS includes_privilege(privileges_on(regclass(x)), wanted);
+has_table_privilege(a, b) AS has_privilege_on(a, b), (u, a, b) AS for_role(u, has_privilege_on(a, b));
+has_column_privilege(a, c, b) AS has_privilege_on(a, b), (u, a, c, b) AS for_role(u, has_privilege_on(a, b));
+has_any_column_privilege(a, b) AS has_privilege_on(a, b), (u, a, b) AS for_role(u, has_privilege_on(a, b));
+may_use_sequence(x, wanted) AS has_privilege_on(x, replace(upper(wanted), 'USAGE', 'INSERT'));
+has_sequence_privilege(a, b) AS may_use_sequence(a, b), (u, a, b) AS for_role(u, may_use_sequence(a, b));
+may_use_schema(x, wanted) AS includes_privilege(CASE WHEN last_name(x) IN ('public', '2200') AND
+  getvariable('may_create')::BOOLEAN THEN ['USAGE', 'CREATE'] ELSE ['USAGE'] END, wanted);
+has_schema_privilege(a, b) AS may_use_schema(a, b), (u, a, b) AS for_role(u, may_use_schema(a, b));
+has_database_privilege(a, b) AS includes_privilege(['CONNECT'], b), (u, a, b) AS for_role(u,
+  includes_privilege(['CONNECT'], b));
+has_function_privilege(a, b) AS includes_privilege(['EXECUTE'], b), (u, a, b) AS includes_privilege(['EXECUTE'], b);
+has_type_privilege(a, b) AS includes_privilege(['USAGE'], b), (u, a, b) AS includes_privilege(['USAGE'], b);
+pg_has_role(a, b) AS is_own_role(a), (u, a, b) AS for_role(u, is_own_role(a));
 type_modifier(t, m) AS CASE WHEN coalesce(m, -1) < 0 THEN '' WHEN t IN (1042, 1043, 1014, 1015) THEN '(' || m - 4 || ')'
   WHEN t IN (1700, 1231) THEN '(' || (m >> 16) || ',' || (m & 65535) - 4 || ')' ELSE '(' || (m & 7) || ')' END;
 format_type(t, m) AS regexp_replace(type_name(t), '( with(out)? time zone)?(\\[])?$', type_modifier(t, m) || '\\0')
 """
+
+
+def parse_table_listing(text: str) -> dict[str, dict[str, str]]:
+    """Parses a listing above into column types, by table and column."""
+    found = {}
+    for name, *columns in map(str.split, text.strip().replace("\n ", " ").splitlines()):
+        parts = [column.partition(":") for column in columns]
+        found[name] = {column: KINDS[kind] for column, _, kind in parts}
+    return found

@@ -6,8 +6,10 @@ Invariant: a query never mixes the two, because each has only its own rows.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
+from typing import Any, TypeVar
 
 import pyarrow as pa
 from msgspec import msgpack
@@ -19,8 +21,10 @@ from workers.engines.sql.parse.postgres import Statement, parse
 from workers.engines.sql.parse.scanner import cached_by_text, identifiers_in_text
 from workers.engines.sql.pgwire.catalog import CatalogCache, CatalogView
 from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog, needs_definitions
+from workers.engines.sql.pgwire.live_facts import NAMES, Facts, FactSource
 from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
+from workers.engines.sql.pgwire.signals import SignalQuery, may_signal
 from workers.engines.sql.pgwire.statements import PARAMETERS_MAX
 from workers.engines.sql.run.exchange import STREAM_LIFE_MS, Take
 from workers.engines.sql.schema.table import Table
@@ -31,18 +35,21 @@ from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values.result_types import DEFINITION
 
 AGAIN_S = 0.05  # a cancellation is repeated at this interval, since the query may not have started
+T = TypeVar("T")
 
 
 @cached_by_text
 def _concerns_only_tables(text: str) -> bool:
-    return not (may_call_advisory(text) or may_query_catalog(text))
+    return not (may_call_advisory(text) or may_signal(text) or may_query_catalog(text))
 
 
 class Dispatcher:
     """Routes one client's statements to the catalog or to its session."""
 
-    def __init__(self, user: str, database: str, session: Session, catalogs: CatalogCache) -> None:
-        self.user, self._database, self.session, self._catalogs = user, database, session, catalogs
+    def __init__(self, user: str, database: str, session: Session, catalogs: CatalogCache, facts: FactSource) -> None:
+        self.user, self.database, self.session, self._catalogs = user, database, session, catalogs
+        self._facts = facts
+        self._cluster_call: asyncio.Task[Any] | None = None
         self._view: CatalogView | None = None
         self._settings = SessionSettings(user, {})
         self._ping: tuple[str, StatementResult] | None = None  # a query such as SELECT 1, and its result
@@ -77,6 +84,8 @@ class Dispatcher:
                 return await self.session.call_advisory_lock_function(
                     advisory, lambda query: self._query_rows(query, parameters)
                 )
+            if (signals := SignalQuery(text)).calls:
+                return await self._signal_sessions(signals, parameters)
             return await self._route_statement(text, parameters)
         finally:
             self._busy = False
@@ -96,12 +105,38 @@ class Dispatcher:
             session.timeout_max_ms = usual_limit_ms
             session.take = None
 
+    async def _signal_sessions(self, query: SignalQuery, parameters: Sequence[str | None]) -> StatementResult:
+        self.session.check_result = None  # the pids are not the client's result
+        result = await self._route_statement(query.text, parameters)
+        signalling = query.signal_sessions(result.table, self._facts.connection.pid, self._facts.signal)
+        rows = await self._call_cluster(signalling, self.session.timeout_ms)
+        return replace(result, table=rows, warning="; ".join(filter(None, [result.warning, *query.warnings])))
+
+    async def _call_cluster(self, work: Coroutine[Any, Any, T], timeout_ms: int) -> T:
+        """Awaits work that a cancellation ends at once. A timeout of 0 is none."""
+        task = asyncio.create_task(work)
+        self._cluster_call = task
+        try:
+            await asyncio.wait([task], timeout=timeout_ms / 1000 or None)
+            if not task.done():
+                raise SqlError(*TIMED_OUT)
+            if task.cancelled():
+                raise SqlError(*CANCELLED)
+            return task.result()
+        finally:
+            task.cancel()
+            self._cluster_call = None
+
     async def _route_statement(self, text: str, parameters: Sequence[str | None]) -> StatementResult:
         question, tables = await self._classify_query(text)
         if question is not None:
             if self._ping is not None and self._ping[0] == text:
                 return self._ping[1]
-            found = await self._query_catalog(question, tables, parameters, self.session.timeout_ms)
+            facts = Facts()
+            if names := identifiers_in_text(text) & NAMES:
+                fetching = self._facts.fetch(names, tables, self._settings.transactions)
+                facts = await self._call_cluster(fetching, self.session.timeout_ms)
+            found = await self._query_catalog(question, tables, parameters, self.session.timeout_ms, facts)
             if [one.kind for one in question.tokens] == ["word", "number"]:
                 self._ping = text, found
             return found
@@ -114,11 +149,13 @@ class Dispatcher:
         """Raises SqlError."""
         if (advisory := AdvisoryQuery(text)).calls:
             text = advisory.without_calls()
+        elif (signals := SignalQuery(text)).calls:
+            return signals.result_schema(await self.describe(signals.text))
         question, tables = await self._classify_query(text)
         if question is None:
             return await self.session.describe(text)
         # A catalog query is cheap enough to run.
-        answer = await self._query_catalog(question, tables, [None] * PARAMETERS_MAX, 0)
+        answer = await self._query_catalog(question, tables, [None] * PARAMETERS_MAX, 0, Facts())
         return None if answer.table is None else answer.table.schema
 
     async def copied_columns(self, table: str) -> list[str]:
@@ -132,6 +169,7 @@ class Dispatcher:
         """The types that the parameters should have."""
         if (advisory := AdvisoryQuery(text)).calls:
             text = advisory.with_typed_keys()
+        text = SignalQuery(text).text
         # Only the list of all tables is sure to have one that another node has just created.
         tables = await self.session.tables(identifiers_in_text(text)) or await self.session.tables()
         return await asyncio.to_thread(infer_types, text, count, tables)
@@ -145,6 +183,8 @@ class Dispatcher:
         if self._busy and number == self._asked:
             if self._view is not None:
                 self._view.stop()
+            if self._cluster_call is not None:
+                self._cluster_call.cancel()
             self.session.cancel()
             asyncio.get_running_loop().call_later(AGAIN_S, self._cancel, number)
 
@@ -157,9 +197,14 @@ class Dispatcher:
         return as_catalog_query(text, tables), tables
 
     async def _query_catalog(
-        self, question: Statement, tables: dict[str, pa.Schema], parameters: Sequence[str | None], timeout_ms: int
+        self,
+        question: Statement,
+        tables: dict[str, pa.Schema],
+        parameters: Sequence[str | None],
+        timeout_ms: int,
+        facts: Facts,
     ) -> StatementResult:
-        self._view = view = self._catalogs.view_for_user(tables, self.user, self._database, self._settings)
+        self._view = view = self._catalogs.view_for_user(tables, self.user, self.database, self._settings)
         timeout_ms = min(timeout_ms or self.session.timeout_max_ms, self.session.timeout_max_ms)
         expired = asyncio.Event()
 
@@ -169,7 +214,7 @@ class Dispatcher:
 
         timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, expire)
         try:
-            table = await asyncio.to_thread(view.run_query, question, parameters, self.session.now)
+            table = await asyncio.to_thread(view.run_query, question, parameters, self.session.now, facts.variables)
         except SqlError as error:
             if expired.is_set() and error.code == CANCELLED[0]:
                 raise SqlError(*TIMED_OUT) from None
@@ -177,4 +222,4 @@ class Dispatcher:
         finally:
             timer.cancel()
             self._view = None
-        return StatementResult(f"SELECT {table.num_rows}", table)
+        return StatementResult(f"SELECT {table.num_rows}", table, notice=facts.notice, warning=facts.warning)

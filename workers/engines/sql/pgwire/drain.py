@@ -32,7 +32,7 @@ async def drain_sessions(clients: Mapping[asyncio.Task[Any], DrainedClient], ord
     for client in clients.values():
         client.end_after_transaction(farewell)
     _, running = await asyncio.wait(clients, timeout=order.transactions_s)
-    if running:
+    if running and order.transactions_s:
         log.warning("unfinished SQL transactions are rolled back", sessions=len(running))
     while running and now() < abandon_at_s:
         for task in running:

@@ -15,10 +15,23 @@ from workers.engines.sql.parse import dml
 from workers.engines.sql.parse.around_queries import parse_declare
 from workers.engines.sql.parse.dml import Expression
 from workers.engines.sql.parse.postgres import Statement, Tree, find_nodes, name_parts, parse
-from workers.engines.sql.parse.scanner import WRITES, quote_identifier
+from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text, quote_identifier
 from workers.engines.sql.parse.with_writes import split_parts, write_verb
+from workers.engines.sql.pgwire.catalog_tables import LIVE, parse_table_listing
 from workers.engines.sql.rewrite.statement import expected_parameter_types
-from workers.engines.sql.values.types import TEXT, type_named
+from workers.engines.sql.values.types import INT4, TEXT, type_named
+
+ARROW_TYPES = {
+    "INTEGER": pa.int32(),
+    "UINTEGER": pa.int64(),
+    "BOOLEAN": pa.bool_(),
+    "TIMESTAMPTZ": pa.timestamp("us", "UTC"),
+}
+LIVE_SCHEMAS = {
+    name: pa.schema({column: ARROW_TYPES.get(kind, pa.string()) for column, kind in columns.items()})
+    for name, columns in parse_table_listing(LIVE).items()
+    if name.startswith("pg_")
+}
 
 
 def infer_types(text: str, count: int, tables: dict[str, pa.Schema]) -> list[int]:
@@ -26,9 +39,14 @@ def infer_types(text: str, count: int, tables: dict[str, pa.Schema]) -> list[int
     found = dict[int, int]()
     with suppress(SqlError):  # the error is reported when the statement runs
         statement = parse(text)
+        tables = {name: LIVE_SCHEMAS[name] for name in identifiers_in_text(text) & LIVE_SCHEMAS.keys()} | tables
         for query in _equivalent_queries(statement, tables):
             for number, kind in expected_parameter_types(query, tables).items():
                 found.setdefault(number, _oid(kind.base, kind.dimensions > 0))
+        for call in find_nodes(statement.tree, "FuncCall"):  # the binder lacks the functions of the catalog
+            match name_parts(call["funcname"])[-1], call.get("args"):
+                case "pg_blocking_pids", [{"ParamRef": {"number": number}}]:
+                    found[number] = INT4.oid
         for cast in find_nodes(statement.tree, "TypeCast")[::-1]:  # duckdb lacks the types of the catalog
             if "ParamRef" in cast["arg"]:
                 found[cast["arg"]["ParamRef"].get("number", 0)] = oid_of_name(cast["typeName"])

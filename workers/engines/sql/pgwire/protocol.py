@@ -7,7 +7,7 @@ is requested only on a connection that cannot be eavesdropped on.
 from __future__ import annotations
 
 import struct
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -71,6 +71,7 @@ STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
 DESCRIPTIONS_MAX = 64
 IDLE_IN_TRANSACTION = SqlError("25P03", "terminating connection due to idle-in-transaction timeout")
 IDLE_SESSION = SqlError("57P05", "terminating connection due to idle-session timeout")
+IDLE_STATES = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
 AWAIT_INPUT = AwaitInput()
 CONNECTION_CHECKS = "", "select 1", "-- ping"  # what pools send before they hand a connection out
 UNSENT_BYTES = 1 << 16  # rows are buffered up to this size before a flush
@@ -124,8 +125,12 @@ class BoundStatement:
 class Protocol:
     """The state machine of one connection. The server drives `run_connection`, and sends `written` to the client."""
 
-    def __init__(self, peer: ConnectionSecurity, key: bytes) -> None:
-        """`key` is the 8-byte secret with which another connection can cancel this one's statement."""
+    def __init__(self, peer: ConnectionSecurity, key: bytes, clock: Callable[[], float]) -> None:
+        """`key` has the pid and the secret with which another connection can cancel this one's statement."""
+        self._clock = clock
+        self.query_began_s = 0.0
+        self.transaction_began_s = 0.0  # 0 between transactions
+        self.state_changed_s = clock()
         self._peer, self._key = peer, key
         self._buffer, self._tls = bytearray(), False
         self.written = list[bytes]()
@@ -139,7 +144,7 @@ class Protocol:
         self._deferring = False  # the session has a transaction to end
         self._alone = False  # the running statement is all that the client sends before it waits
         self._is_ready = True  # no message has followed the last ReadyForQuery
-        self._last_text = ""  # of the last query or bound statement
+        self.last_text = ""  # of the last query or bound statement
         self.is_ending = False  # `run_connection` returns between two transactions
         self.honors_check = False  # but not right after a login or a pool's check, which promise a usable connection
         self.settings = SessionSettings("", {})
@@ -152,10 +157,20 @@ class Protocol:
         return self._writes > 0 or self._cursors.has_rows or any(portal and portal.rows_left for portal in portals)
 
     @property
+    def activity(self) -> str:
+        """The session's state in pg_stat_activity."""
+        return IDLE_STATES[self._state] if self._is_ready else "active"
+
+    def _note_query(self, text: str) -> None:
+        self.last_text = text
+        self.query_began_s = self._clock()
+        self.state_changed_s = self.query_began_s
+
+    @property
     def _may_end(self) -> bool:
         if self._state != "I" or not self._is_ready:
             return False
-        return not (self.honors_check and self._last_text.strip("; ").lower() in CONNECTION_CHECKS)
+        return not (self.honors_check and self.last_text.strip("; ").lower() in CONNECTION_CHECKS)
 
     @property
     def idle_limit(self) -> tuple[int, SqlError]:
@@ -297,6 +312,7 @@ class Protocol:
                 self.written.append(wire.error(fault))
         self.written.append(wire.ready_for_query(self._state))
         self._is_ready = True
+        self.state_changed_s = self._clock()
 
     def _end_transaction(self, commit: bool) -> Talk[None]:
         """Ends the transaction."""
@@ -307,6 +323,7 @@ class Protocol:
                 yield Commit() if commit else RollBack()
             committed = commit
         finally:
+            self.transaction_began_s = 0.0
             if self.settings.end_transaction(committed):
                 self._report_settings()
 
@@ -357,8 +374,8 @@ class Protocol:
                 raise SqlError("08P01", f"unknown message type {kind!r}")
 
     def _run_simple_query(self, text: str) -> Talk[None]:
-        statements = split_statements(_check_length(text))
-        self._last_text = text
+        self._note_query(_check_length(text))
+        statements = split_statements(text)
         if not statements:
             self.written.append(wire.EMPTY)
         self._alone = len(statements) == 1
@@ -394,7 +411,7 @@ class Protocol:
         self, name: str, statement_name: str, forms: list[int], given: list[bytes | None], formats: list[int]
     ) -> Talk[None]:
         statement = self._find_statement(statement_name)
-        self._last_text = statement.text
+        self._note_query(statement.text)
         if len(given) != len(statement.oids):
             raise SqlError("08P01", f"received {len(given)} parameters, but the statement has {len(statement.oids)}")
         if len(forms) > 1 and len(forms) != len(given):
@@ -424,6 +441,7 @@ class Protocol:
     def _handle_describe_message(self, is_statement: bool, name: str) -> Talk[None]:
         if is_statement:
             statement = self._find_statement(name)
+            self._note_query(statement.text)
             yield from self._infer_parameter_types(statement)
             self.written.append(wire.parameter_description(statement.oids))
             schema = yield from self._result_schema(statement)
@@ -528,6 +546,7 @@ class Protocol:
         self, text: str, values: list[str | None] | tuple[()], bound: BoundStatement | None = None
     ) -> Talk[Portal]:
         """Runs one statement, and tells the client which settings it has changed."""
+        self.transaction_began_s = self.transaction_began_s or self.query_began_s
         for setting in self.settings.constant_settings:
             check_constants(setting, text, values)
         if self._state != "E" and _is_query_or_write(text):

@@ -30,6 +30,8 @@ from workers.engines.sql.pgwire.activity import ActivityMeter
 from workers.engines.sql.pgwire.balancer import Balancer, ConnectionCounts
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.drain import drain_sessions
+from workers.engines.sql.pgwire.live_facts import Connection
+from workers.engines.sql.pgwire.pids import SessionNumbers
 from workers.engines.sql.pgwire.protocol import ConnectionSecurity, Protocol
 from workers.engines.sql.pgwire.requests import (
     AwaitDrain,
@@ -52,7 +54,7 @@ from workers.engines.sql.pgwire.requests import (
 )
 from workers.engines.sql.pgwire.wire import error
 from workers.engines.sql.txn.marks import UNKNOWN
-from workers.engines.sql.wire import Disconnect, DrainSessions
+from workers.engines.sql.wire import Disconnect, DrainSessions, SessionInfo, SignalOutcome, SignalSession
 from workers.tasks import Tasks
 
 INPUT_BYTES_MAX = 1 << 20  # reading pauses above this much unparsed input
@@ -64,10 +66,16 @@ KILLED = SqlError("57P01", "terminating connection due to administrator command"
 REVOKED = SqlError("28000", "terminating connection because its certificate was revoked")
 LOCK_LOST = SqlError(*ADVISORY_LOST)
 CHECKED_S = 0.25  # how long a drain keeps a connection that a pool has just checked
+TERMINATION = DrainSessions(KILLED.message, transactions_s=0, commits_s=2.0)
+PID_BYTES = 4
+SECRET_BYTES = 4
+NAME_BYTES_MAX = 63  # this and the next limit of pg_stat_activity are PostgreSQL's
+QUERY_BYTES_MAX = 1023
+CLIENT_WAITS: dict[type, str] = {AwaitInput: "ClientRead", AwaitDrain: "ClientWrite"}
 DELIVERY_LOOK_S = 0.01
 REVOCATIONS_S = 0.5  # the interval between checks for revoked certificates
 
-Enter = Callable[[str, str, "str | None", str, bool], Awaitable["Dispatcher | None"]]
+Enter = Callable[[str, str, "str | None", Connection], Awaitable["Dispatcher | None"]]
 
 
 class ClientGone(Exception):
@@ -85,18 +93,21 @@ class Server:
         tls: Callable[[], ssl.SSLContext | None],
         only_tls: bool,
         counts: ConnectionCounts,
-        route_cancel: Callable[[bytes], Awaitable[None]],
+        numbers: SessionNumbers,
+        forward_cancel: Callable[[SignalSession], Awaitable[None]],
     ) -> None:
-        """`enter` authenticates (user, database, password, address, is local). It returns None if a password is needed,
-        or raises SqlError. `tls` returns the current TLS context. `route_cancel` takes a cancel key to the server of
-        its connection."""
+        """`enter` authenticates (user, database, password, connection). It returns None if a password is needed, or
+        raises SqlError. `tls` returns the current TLS context. `forward_cancel` takes a cancel request to the server of
+        its session."""
         self.enter, self.login_s, self.tls, self.only_tls = enter, login_s, tls, only_tls
         self._connections_max = connections_max
         self.activity = ActivityMeter()
-        self.clients: dict[bytes, Client] = {}
-        # By task, from the login until the locks are released, which may be after the connection has closed.
-        self.sessions: dict[asyncio.Task[None], Client] = {}
-        self._counts, self.route_cancel = counts, route_cancel
+        self.clients: dict[int, Client] = {}  # by pid
+        # From the login until the locks are released, which may be after the connection has closed.
+        self.sessions: dict[int, Client] = {}
+        self._counts = counts
+        self._numbers = numbers
+        self._forward_cancel = forward_cancel
         self._balancer: Balancer | None = None
         self._tasks = Tasks()
 
@@ -105,35 +116,52 @@ class Server:
         self._balancer = Balancer(listening, inboxes, self._counts, self._admit)
 
     def _admit(self, accepted: socket.socket) -> None:
-        if self._counts.total() >= 2 * self._connections_max:
+        pid = self._numbers.next_pid(self.clients, self.sessions)
+        if pid is None or self._counts.total() >= 2 * self._connections_max:
             accepted.close()
             return
-        key = bytes([self._counts.worker]) + secrets.token_bytes(7)
-        self.clients[key] = client = Client(self, key)
+        self.clients[pid] = Client(self, pid)
         self._counts.publish(len(self.clients))
-        self._tasks.start(self._connect(accepted, key, client))
+        self._tasks.start(self._connect(accepted, self.clients[pid]))
 
-    async def _connect(self, accepted: socket.socket, key: bytes, client: Client) -> None:
+    async def _connect(self, accepted: socket.socket, client: Client) -> None:
         try:
             await asyncio.get_running_loop().connect_accepted_socket(lambda: client, accepted)
         except OSError:
             accepted.close()
-            self.unregister_client(key)
+            self.unregister_client(client.pid)
 
     @property
     def is_over_connection_limit(self) -> bool:
         return self._counts.total() > self._connections_max
 
-    def unregister_client(self, key: bytes) -> None:
-        self.clients.pop(key, None)
+    def unregister_client(self, pid: int) -> None:
+        self.clients.pop(pid, None)
         self._counts.publish(len(self.clients))
 
-    def cancel(self, key: bytes) -> int:
-        """Cancels the statement of the connection with this key, and returns the number of such connections."""
-        if (client := self.clients.get(key)) is None:
-            return 0
-        client.cancel()
-        return 1
+    async def route_cancel(self, key: bytes) -> None:
+        """Serves a cancel request, whose session may be anywhere in the cluster."""
+        if len(key) == PID_BYTES + SECRET_BYTES:
+            request = SignalSession(int.from_bytes(key[:PID_BYTES]), secret=key[PID_BYTES:])
+            if self.signal(request) is SignalOutcome.NOT_FOUND:
+                await self._forward_cancel(request)
+
+    def signal(self, request: SignalSession) -> SignalOutcome:
+        if (client := self.sessions.get(request.pid)) is None:
+            return SignalOutcome.NOT_FOUND
+        if not client.obeys(request):
+            return SignalOutcome.DENIED
+        if not request.terminates:
+            client.cancel()
+        elif not client.is_overdue:
+            log.info("an SQL session is terminated", pid=request.pid, by=(request.user or b"").decode())
+            client.end_after_transaction(KILLED)
+            client.interrupt_transaction()  # before the reply, after which no commit may begin
+            self._tasks.start(drain_sessions({client.task: client}, TERMINATION))
+        return SignalOutcome.SENT
+
+    def list_sessions(self, node: int) -> list[SessionInfo]:
+        return [session for client in self.sessions.values() if (session := client.describe(node))]
 
     def disconnect(self, wanted: Disconnect) -> int:
         """Ends the matching connections, and returns their number."""
@@ -151,7 +179,7 @@ class Server:
 
     async def drain(self, order: DrainSessions) -> None:
         """Ends the present sessions. The port stays open for cancel requests, and `enter` decides on new logins."""
-        await drain_sessions(dict(self.sessions), order)
+        await drain_sessions({client.task: client for client in self.sessions.values()}, order)
 
     def stop(self) -> None:
         """Stops listening, and closes all connections with a shutdown error."""
@@ -164,10 +192,12 @@ class Server:
 class Client(asyncio.Protocol):
     """One connection."""
 
-    def __init__(self, server: Server, key: bytes) -> None:
+    def __init__(self, server: Server, pid: int) -> None:
         self._server = server
         self._transport: Any = None
-        self._key = key
+        self.pid = pid
+        self._secret = secrets.token_bytes(SECRET_BYTES)
+        self._connected_s = time.time()
         self._dispatcher: Dispatcher | None = None
         self._loop, self._drained = asyncio.get_running_loop(), asyncio.Event()
         self._input: asyncio.Future[None] | None = None  # while the task waits for the client
@@ -179,7 +209,7 @@ class Client(asyncio.Protocol):
         self._idle_since_s = 0.0
         self._request: Request | None = None  # what the task is doing
         self._farewell: SqlError | None = None  # set when the session has to end
-        self._is_overdue = False  # its transaction may not go on
+        self.is_overdue = False  # its transaction may not go on
         self._discards_input = False
         self._is_still_sending = False  # input was discarded since the last look
         self.certificate: x509.Certificate | None = None
@@ -193,12 +223,12 @@ class Client(asyncio.Protocol):
         if self._gone or transport.get_extra_info("peername") is None:  # it has ended while it was accepted
             transport.close()
             return
-        address = str(transport.get_extra_info("peername")[0])
-        local = address in ("::1", "::ffff:127.0.0.1") or address.startswith("127.")
-        self._address, self._local = address, local
+        client_host, client_port = transport.get_extra_info("peername")[:2]
+        server_host, server_port = transport.get_extra_info("sockname")[:2]
+        self._connection = Connection(self.pid, client_host, client_port, server_host, server_port)
         self._peer = _format_address(transport.get_extra_info("peername"))
-        peer = ConnectionSecurity(local, self._server.tls() is not None, self._server.only_tls)
-        self._protocol = Protocol(peer, self._key)
+        peer = ConnectionSecurity(self._connection.is_local, self._server.tls() is not None, self._server.only_tls)
+        self._protocol = Protocol(peer, self.pid.to_bytes(PID_BYTES) + self._secret, time.time)
         self._task = asyncio.get_running_loop().create_task(self._serve_connection())
 
     def data_received(self, data: bytes) -> None:
@@ -223,7 +253,7 @@ class Client(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancels the running statement, whose thread could otherwise run forever, and lets the task end."""
-        self._server.unregister_client(self._key)
+        self._server.unregister_client(self.pid)
         self._gone = True
         self._end_wait_for_input()
         self._drained.set()
@@ -252,6 +282,39 @@ class Client(asyncio.Protocol):
         if self._dispatcher is not None:
             self._dispatcher.cancel()
 
+    def obeys(self, request: SignalSession) -> bool:
+        if request.user is None:
+            return secrets.compare_digest(request.secret, self._secret)
+        return request.is_administrator or request.user.decode() == self._user
+
+    def describe(self, node: int) -> SessionInfo | None:
+        """Returns None until the client has logged in."""
+        if self._dispatcher is None:
+            return None
+        protocol = self._protocol
+        return SessionInfo(
+            pid=self.pid,
+            node=node,
+            owner=self._dispatcher.session.locks.owner,
+            user=self._dispatcher.user,
+            database=_shorten(self._dispatcher.database, NAME_BYTES_MAX),
+            application=_shorten(protocol.settings.application_name, NAME_BYTES_MAX),
+            host=self._connection.client_host,
+            port=self._connection.client_port,
+            state=protocol.activity,
+            client_wait=CLIENT_WAITS.get(type(self._request), ""),
+            query=_shorten(protocol.last_text, QUERY_BYTES_MAX),
+            connected_s=self._connected_s,
+            transaction_began_s=protocol.transaction_began_s,
+            query_began_s=protocol.query_began_s,
+            state_changed_s=protocol.state_changed_s,
+        )
+
+    @property
+    def task(self) -> asyncio.Task[None]:
+        assert self._task is not None, "a session has its task"
+        return self._task
+
     # ---- the stages of a drain ----
 
     def end_after_transaction(self, farewell: SqlError) -> None:
@@ -268,7 +331,7 @@ class Client(asyncio.Protocol):
 
     def interrupt_transaction(self) -> None:
         """Fails the running statement and all later ones. A commit that has begun goes on, and gets its reply."""
-        self._is_overdue = True
+        self.is_overdue = True
         self._end_wait_for_input()
         if not isinstance(self._request, Commit | CommitEarly | None):
             self.cancel()
@@ -316,12 +379,12 @@ class Client(asyncio.Protocol):
                 try:
                     if self._gone:
                         raise ClientGone
-                    if self._is_overdue and isinstance(self._request, AwaitInput | RunStatement | LoadRows):
+                    if self.is_overdue and isinstance(self._request, AwaitInput | RunStatement | LoadRows):
                         raise SqlError(*CANCELLED)
                     send, said = talk.send, await self._start_request(self._request)
                 except SqlError as fault:
                     send = talk.throw
-                    said = self._farewell if self._is_overdue and (fault.code, fault.message) == CANCELLED else fault
+                    said = self._farewell if self.is_overdue and (fault.code, fault.message) == CANCELLED else fault
                     if self._dispatcher is not None:
                         peer = _format_address(self._transport.get_extra_info("peername"))
                         await self._dispatcher.session.note_failure(fault, f"addr={peer}")
@@ -358,8 +421,7 @@ class Client(asyncio.Protocol):
             case StartTls():
                 await self._start_tls()
             case Cancel(key):
-                if key:
-                    await self._server.route_cancel(key)
+                await self._server.route_cancel(key)
             case Login(user, database, password):
                 if (
                     self._server.is_over_connection_limit
@@ -367,7 +429,7 @@ class Client(asyncio.Protocol):
                     raise SqlError(*FULL)
                 self._user = user
                 self._register_session()
-                self._dispatcher = await self._server.enter(user, database, password, self._address, self._local)
+                self._dispatcher = await self._server.enter(user, database, password, self._connection)
                 if self._dispatcher is None:
                     return None
                 self._limit.reschedule(None)
@@ -379,10 +441,9 @@ class Client(asyncio.Protocol):
         return None
 
     def _register_session(self) -> None:
-        assert self._task is not None, "the task itself calls this"
-        if self._task not in self._server.sessions:
-            self._server.sessions[self._task] = self
-            self._task.add_done_callback(self._server.sessions.pop)
+        if self.pid not in self._server.sessions:
+            self._server.sessions[self.pid] = self
+            self.task.add_done_callback(lambda _: self._server.sessions.pop(self.pid))
 
     async def _call_timed(self, work: Awaitable[Any], text: str) -> Any:
         locks, application = self._require_dispatcher.session.locks, self._protocol.settings.application_name
@@ -467,6 +528,10 @@ class Client(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=UNREAD_BYTES)
         if shown := self._transport.get_extra_info("ssl_object").getpeercert(binary_form=True):
             self.certificate = x509.load_der_x509_certificate(shown)
+
+
+def _shorten(text: str, bytes_max: int) -> str:
+    return text[:bytes_max].encode(errors="replace")[:bytes_max].decode(errors="ignore")
 
 
 def _has_undelivered_output(transport: asyncio.Transport) -> bool:

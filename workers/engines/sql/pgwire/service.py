@@ -5,47 +5,88 @@ Does I/O: it listens.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import secrets
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from typing import Any
 
 from nodedb_node import log
 from nodedb_node.host.ports import enable_tcp_keepalive, open_listening_socket
+from workers.engines.sql.database import to_sql_error
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire.balancer import ConnectionCounts
 from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dispatch import Dispatcher
+from workers.engines.sql.pgwire.live_facts import Connection, FactSource
+from workers.engines.sql.pgwire.pids import SessionNumbers
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
+from workers.engines.sql.schema.table import Command
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import SessionBackend
-from workers.engines.sql.wire import Authenticate, AuthResult, CancelStatement, PortConfig
+from workers.engines.sql.txn.marks import KeyClient
+from workers.engines.sql.wire import Authenticate, AuthResult, PortConfig, SignalOutcome, SignalSession
 from workers.sidecar.link import Link, Refused
+
+
+class PortBackend:
+    """What the port's connections need from their process and its worker. Methods raise SqlError."""
+
+    def __init__(self, node: SessionBackend, link: Link, numbers: SessionNumbers) -> None:
+        self._node = node
+        self._link = link
+        self._numbers = numbers
+        self._catalogs = CatalogCache()
+
+    async def log_in(self, user: str, database: str, password: str | None, connection: Connection) -> Dispatcher | None:
+        request = Authenticate(user, password, connection.client_host, connection.is_local)
+        try:
+            result: AuthResult = await self._link.call(request, AuthResult)
+        except Refused as error:
+            raise SqlError("57P03", str(error)) from None
+        if result.refused:
+            raise SqlError(*result.refused)
+        if not result.user:
+            return None
+        facts = FactSource(result.user, connection, self._numbers, self._call_worker, self._read_keys)
+        return Dispatcher(result.user, database, Session(self._node, result.user.encode()), self._catalogs, facts)
+
+    async def forward_cancel(self, request: SignalSession) -> None:
+        with suppress(Refused):  # the protocol has no reply to a cancel request
+            await self._link.call(request, SignalOutcome)
+
+    async def _call_worker(self, request: Any, reply_type: Any) -> Any:
+        try:
+            return await self._link.call(request, reply_type)
+        except Refused as error:
+            raise to_sql_error(error) from None
+
+    async def _read_keys(self, commands: Sequence[Command]) -> list[Any]:
+        keys = KeyClient(self._node.connections)
+        try:
+            return await keys.call(commands)
+        finally:
+            keys.release()
 
 
 @asynccontextmanager
 async def serve_port(node: SessionBackend, link: Link, door: PortConfig) -> AsyncIterator[Server]:
     """Serves the PostgreSQL port within the context."""
-    catalogs, certificate = CatalogCache(), Certificate(door.clients)
-
-    async def log_in_client(
-        user: str, database: str, password: str | None, address: str, local: bool
-    ) -> Dispatcher | None:
-        try:
-            told: AuthResult = await link.call(Authenticate(user, password, address, local), AuthResult)
-        except Refused as error:
-            raise SqlError("57P03", str(error)) from None
-        if told.refused:
-            raise SqlError(*told.refused)
-        return Dispatcher(told.user, database, Session(node, told.user.encode()), catalogs) if told.user else None
-
-    async def route_cancel(key: bytes) -> None:
-        if not server.cancel(key):
-            with suppress(Refused):  # the protocol has no reply to a cancel request
-                await link.call(CancelStatement(key), int)
-
+    certificate = Certificate(door.clients)
+    numbers = SessionNumbers(door.node, door.worker, len(door.inboxes), secrets.randbits(32))
+    backend = PortBackend(node, link, numbers)
     only, login_s = door.clients.tls == "only", door.clients.auth_ms / 1000
     counts = ConnectionCounts(door.counts_fd, door.worker, len(door.inboxes))
-    server = Server(log_in_client, door.connections_max, login_s, certificate.context, only, counts, route_cancel)
+    server = Server(
+        backend.log_in,
+        door.connections_max,
+        login_s,
+        certificate.context,
+        only,
+        counts,
+        numbers,
+        backend.forward_cancel,
+    )
     listening = open_listening_socket(door.host, door.port)
     enable_tcp_keepalive(listening, door.clients.keepalive_s)
     server.start(listening, door.inboxes)
