@@ -325,6 +325,13 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_counter("arrays_tiles_written", "arrays_tiles_written", "tiles", "Tiles that the array process changed."),
     _define_counter("arrays_pruned_bytes", "arrays_pruned_bytes", "bytes", "Bytes of old and abandoned tiles deleted."),
     _define_counter("arrays_prune_errors", "arrays_prune_errors", "errors", "Failed attempts to prune a dataset."),
+    _define_counter(
+        "sql_compiled_statements", "sql_compiled", "statements", "SQL queries and writes that ran without DuckDB."
+    ),
+    _define_counter(
+        "sql_duckdb_statements", "sql_duckdb", "statements", "SQL queries and writes that needed DuckDB, but no scan."
+    ),
+    _define_counter("sql_scan_statements", "sql_scans", "statements", "SQL queries and writes that scanned a table."),
     _define_gauge("tables_behind", "tables_behind", "rows", "Changed rows not yet sent to the SQL process."),
     _define_counter(
         "tables_starts", "tables_starts", "starts", "Starts of the SQL process; more than one means that it died."

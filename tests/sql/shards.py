@@ -16,9 +16,10 @@ import pyarrow as pa
 from nodedb_node.partition import VSHARDS
 from tests.clients.command_harness import Harness
 from workers.engines.sql.memory.tables import TableCache
+from workers.engines.sql.plan.statements import TableRead
 from workers.engines.sql.run import fragments
 from workers.engines.sql.run.exchange import SCANS_MAX
-from workers.engines.sql.run.execute import Query, open_database
+from workers.engines.sql.run.execute import Query, QueryInputs, QueryRows, open_database
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.wire import DUCKDB, Fragment, Gather, PeerReply, Question, Scan, Series, Visible
@@ -62,10 +63,12 @@ class Shards:
         """The answer as a table of Arrow; raises SqlError."""
 
         async def run() -> Any:
-            query = Query(self.homes[0], Visible(self.tables, hidden or []), text, 1000, parameters, dialect)
-            query.overlays = overlays or {}
+            query = Query(
+                self.homes[0], Visible(self.tables, hidden or []), text, 1000, QueryInputs(parameters, dialect)
+            )
+            rows = QueryRows([*map(TableRead, query.tables())], overlays or {})
             try:
-                return await asyncio.to_thread(query.run)
+                return await asyncio.to_thread(query.run, rows)
             finally:
                 await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
 

@@ -16,9 +16,8 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory import columns
 from workers.engines.sql.parse.ddl import parse
 from workers.engines.sql.plan.plans import PlanCache
-from workers.engines.sql.run import execute
 from workers.engines.sql.schema.table import Column, Table
-from workers.engines.sql.session import queries, session
+from workers.engines.sql.session import session
 from workers.engines.sql.values import rows
 from workers.engines.sql.wire import DUCKDB, Dialect, FetchByKey, TakeSnapshot, Visible
 
@@ -101,6 +100,7 @@ class Node:
     def __init__(self) -> None:
         self.shards, self.plans, self.connections, self.lookups = Shards([TABLE, OTHER], 1), PlanCache(), Mock(), 0
         self.home, self.watchdog = self.shards.homes[0], Watchdog()
+        self.statement_counts = [0, 0, 0]
         self.stored, self.connections.take = {}, AsyncMock(return_value=self)
         for number, key in enumerate(KEYS):
             fields = {place: values[number % len(values)] for place, values in enumerate(VALUES.values())}
@@ -116,12 +116,13 @@ class Node:
         self.lookups += 1
         return [self.stored.get(one[1].decode()) if one[0] == b"HMGET" else b"" for one in commands]
 
-    def answer(self, text: str, dialect: Dialect):
+    def answer(self, text: str, dialect: Dialect, uses_indexes: bool = True):
         """The error, or the schema and the sorted rows as both ports encode them. Sets `way`."""
 
         async def run():
             client = session.Session(self, b"ann")
             client.dialect = dialect
+            client.uses_indexes = uses_indexes
             try:
                 return await client.run_statement(text, PARAMETERS)
             finally:
@@ -143,16 +144,14 @@ class Node:
 
 
 @pytest.mark.parametrize("dialect", [DUCKDB, Dialect(True, "Europe/Berlin")], ids=["duckdb", "postgresql"])
-def test_fixed_keys_change_nothing_but_the_work(dialect: Dialect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fixed_keys_change_nothing_but_the_work(dialect: Dialect) -> None:
     node = Node()
     for way, texts in {"lookup": LOOKUPS, "restricted": RESTRICTED, "scan": SCANS}.items():
         for text in texts:
             found = node.answer(text, dialect)
             assert node.way == way, (text, found)
-            with monkeypatch.context() as general:
-                general.setattr(queries, "queried_tables", lambda _: ([], frozenset()))
-                general.setattr(execute, "uses_of_tables", lambda _: {})
-                assert found == node.answer(text, dialect), text
+            assert found == node.answer(text, dialect, uses_indexes=False), text
+            assert node.way == "scan"
 
 
 def test_few_rows_are_encoded_like_many() -> None:

@@ -20,7 +20,7 @@ class SharedPause:
     """The worker's pause, which the worker sets and its SQL process reads."""
 
     def __init__(self, fd: int) -> None:
-        os.ftruncate(fd, COUNTER_BYTES + STATE.size)
+        os.ftruncate(fd, mmap.PAGESIZE)
         self._memory = mmap.mmap(fd, COUNTER_BYTES + STATE.size)
 
     @property

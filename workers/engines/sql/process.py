@@ -39,6 +39,7 @@ from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import CommitMode, StatementResult
+from workers.engines.sql.statement_counts import map_statement_counts
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (
@@ -109,6 +110,7 @@ class Process:
         self.plans, self._rights = PlanCache(), RightsCache(begin.shared)
         self.watchdog = Watchdog()
         self._pause = SharedPause(begin.shared)
+        self.statement_counts = map_statement_counts(begin.shared)
         self.fences = SchemaFenceCache(self.latest_definitions)
         self.locks = LockClient(self.home.place, lambda call: self.link.call(call, LOCK_REPLY))
         self.versions = dict[int, int]()

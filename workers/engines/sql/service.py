@@ -31,6 +31,7 @@ from workers.engines.sql.run.isolation import PauseLength, Sequencer, handle_seq
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session_directory import SessionDirectory
+from workers.engines.sql.statement_counts import map_statement_counts
 from workers.engines.sql.wire import (
     AnnounceLockTable,
     AnswerQuery,
@@ -133,6 +134,7 @@ class SqlService:
         self._accepts_clients = asyncio.Event()
         self.gate = PortGate(host, self.sidecar)
         self.pause = SharedPause(self._change_counter.fd)
+        self._statement_counts = map_statement_counts(self._change_counter.fd)
         self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # the tables whose rows the process holds
         self._idle = IdleTables(host.boot.config.sql.unload_after_s)
@@ -286,6 +288,7 @@ class SqlService:
     def copy_metrics(self, metrics: Any) -> None:
         """Copies the SQL metrics into the worker's nd_metrics."""
         metrics.tables_behind, metrics.tables_starts = self.sidecar.unsent_changes, self.sidecar.starts
+        metrics.sql_compiled, metrics.sql_duckdb, metrics.sql_scans = self._statement_counts
         self._poller.poll(metrics, bool(self._tables))
 
     async def _metric_rows(self) -> list[IndexRow]:

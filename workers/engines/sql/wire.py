@@ -25,6 +25,14 @@ class Dialect(Struct, frozen=True):
 DUCKDB = Dialect()  # the dialect of the command SQL
 
 
+class Way(IntEnum):
+    """How a statement has run, from the cheapest way on."""
+
+    COMPILED = 0
+    DUCKDB = 1  # on rows that indexes or keys have found
+    SCAN = 2
+
+
 # ---- from the worker ----
 
 
@@ -470,6 +478,14 @@ class Piece(Struct, frozen=True, array_like=True):
     more: bool
 
 
+class AddRows(Struct, frozen=True, tag="add"):
+    """Add rows that an index has found to a snapshot, for fragments. It needs an equal `engine`. Reply: null."""
+
+    moment: int
+    table: Table
+    rows: bytes  # an Arrow stream, or empty
+
+
 class Release(Struct, frozen=True, tag="release"):
     """Release a query's snapshot. Reply: null."""
 
@@ -485,7 +501,7 @@ class FetchByKey(Struct, frozen=True, tag="pick"):
     columns: list[int]  # column positions
 
 
-Question = TakeSnapshot | Scan | Fragment | Release | FetchByKey
+Question = TakeSnapshot | Scan | Fragment | AddRows | Release | FetchByKey
 
 
 # ---- between workers ----

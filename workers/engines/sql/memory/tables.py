@@ -31,7 +31,7 @@ from workers.engines.sql.memory.snapshot import (
 from workers.engines.sql.plan.index_choice import KEYS_MAX
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.conversion import arrow_schema_for_table, convert_texts
-from workers.engines.sql.wire import FetchByKey, Piece, Release, RowCounts, TableStats, TakeSnapshot
+from workers.engines.sql.wire import AddRows, FetchByKey, Piece, Release, RowCounts, TableStats, TakeSnapshot
 from workers.sidecar.link import Refused
 
 WAITING_BYTES = 1 << 18  # buffered changes are applied at this size, even without a query
@@ -178,13 +178,17 @@ class TableCache:
         held.is_full, held.is_reloading = False, True
 
     def handle_request(
-        self, question: TakeSnapshot | Release | FetchByKey, vshards: bytes
+        self, question: TakeSnapshot | AddRows | Release | FetchByKey, vshards: bytes
     ) -> RowCounts | list[int] | Piece | None:
         """Raises Refused."""
         match question:
             case TakeSnapshot():
                 counted = self._take_snapshot(question, vshards)
                 return counted if question.engine == ENGINE else counted.rows
+            case AddRows(moment, table, data):
+                added = self.snapshot_rows(moment).tables.setdefault(table.number, TableRows(table, []))
+                added.parts.extend([MaskedRows(deserialize_table(data), None)] if data else [])
+                return None
             case Release(moment):
                 if held := self._moments.pop(moment, None):
                     held.cancel_all()

@@ -60,6 +60,7 @@ class Dispatcher:
         """Sets the settings of the next statements."""
         self._settings, self.session.dialect = settings, settings.dialect
         self.session.locks.timeout_ms = settings.lock_timeout_ms
+        self.session.uses_indexes = settings.uses_indexes
         self.session.skips_foreign_keys = settings.skips_foreign_keys
 
     def prepare(self, timeout_ms: int, mode: CommitMode, isolation: Isolation) -> None:

@@ -14,6 +14,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import dml
 from workers.engines.sql.parse.around_queries import parse_declare
 from workers.engines.sql.parse.dml import Expression
+from workers.engines.sql.parse.duckdb_text import split_explain
 from workers.engines.sql.parse.postgres import Statement, Tree, find_nodes, name_parts, parse
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text, quote_identifier
 from workers.engines.sql.parse.with_writes import split_parts, write_verb
@@ -38,8 +39,8 @@ def infer_types(text: str, count: int, tables: dict[str, pa.Schema]) -> list[int
     """The types of $1, $2 …"""
     found = dict[int, int]()
     with suppress(SqlError):  # the error is reported when the statement runs
-        statement = parse(text)
         tables = {name: LIVE_SCHEMAS[name] for name in identifiers_in_text(text) & LIVE_SCHEMAS.keys()} | tables
+        statement = parse(split_explain(text)[1])
         for query in _equivalent_queries(statement, tables):
             for number, kind in expected_parameter_types(query, tables).items():
                 found.setdefault(number, _oid(kind.base, kind.dimensions > 0))

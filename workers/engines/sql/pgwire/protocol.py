@@ -58,6 +58,7 @@ from workers.engines.sql.pgwire.statements import (
     replace_parameters,
     split_statements,
 )
+from workers.engines.sql.session.explain import executed_text
 from workers.engines.sql.session.session import DEFINING, READS
 from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
@@ -778,6 +779,7 @@ def _is_query_or_write(text: str) -> bool:
 
 @cached_by_text
 def _needs_commit(text: str) -> bool:
+    text = executed_text(text)
     return (first := first_word(text)) in CHANGING or first == "set" or has_locking_clause(postgres.parse(text))
 
 

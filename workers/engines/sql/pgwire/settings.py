@@ -86,6 +86,7 @@ class SessionSettings:
         self.dialect, self.application_name = _dialect_for_zone(now["timezone"]), now["application_name"]
         self.timeout_ms = self.duration_ms("statement_timeout")  # 0 stands for the node's limit
         self.lock_timeout_ms = self.duration_ms("lock_timeout")
+        self.uses_indexes = now["enable_indexscan"] == "on"
         self.skips_foreign_keys = now["session_replication_role"] == "replica"
         self.constant_settings = [name for name in CONSTANT_SETTINGS if not is_neutral(name, now[name])]
         self._default_modes = {name: now[f"default_{name}"] for name in MODES}

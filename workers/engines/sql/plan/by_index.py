@@ -166,10 +166,12 @@ class OutputList:
             return starred
         if (place := compiler.column_position(node)) is not None:
             return [place]
-        kind, compute, _, _ = compiler.compile(node)
-        if kind not in PLAIN_TYPES or not (compiler.dialect.postgres or "name" in target):
-            raise UnsupportedByPlan  # the type or the name may depend on the values of constants
-        return [compute]
+        with suppress(UnsupportedByPlan):
+            kind, compute, _, _ = compiler.compile(node)
+            # Otherwise the type or the name may depend on the values of constants.
+            if kind in PLAIN_TYPES and (compiler.dialect.postgres or "name" in target):
+                return [compute]
+        raise UnsupportedByPlan("a selected expression is not simple")
 
     def plain_schema(self) -> pa.Schema:
         columns = [self._column_at(item) for item in self.items if isinstance(item, int)]

@@ -410,6 +410,14 @@ class Compiler:
         raise UnsupportedByPlan
 
 
+def all_of(terms: list[Tree]) -> Tree:
+    return {"BoolExpr": {"boolop": "AND_EXPR", "args": terms}}
+
+
+def comparison(left: Tree, sign: str, right: Tree, form: str = "AEXPR_OP") -> Tree:
+    return {"A_Expr": {"kind": form, "name": [{"String": {"sval": sign}}], "lexpr": left, "rexpr": right}}
+
+
 def row_comparison(node: Tree) -> tuple[str, list[tuple[Tree, Tree]]]:
     """The sign and the pairs of `(a, b) < (x, y)` and its kin. Raises UnsupportedByPlan."""
     match node["A_Expr"]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from operator import itemgetter
 from typing import NamedTuple
 
 from workers.engines.sql.parse.dml import DEFAULT
@@ -17,11 +18,12 @@ from workers.engines.sql.parse.syntax_tree import fold_case
 from workers.engines.sql.plan.by_index import inherited_name, starred_columns
 from workers.engines.sql.plan.conditions import conjuncts
 from workers.engines.sql.plan.expressions import PLAIN_CALL, Compiler, Compute, EvaluationInputs
-from workers.engines.sql.plan.searches import Clause, Order, RangeSearch, Search, plan_searches
+from workers.engines.sql.plan.searches import NO_SEARCH, Clause, Order, Search, plan_searches
 from workers.engines.sql.schema.table import Direction, Table
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 
 ONE = {"A_Const": {"ival": {"ival": 1}}}
+CONNECTED_TABLES_MAX = 8
 JOIN_WORDS = ("semi", "anti", "asof", "positional")  # PostgreSQL's parser takes these words of duckdb for aliases
 
 
@@ -69,6 +71,31 @@ def join_orders(sources: list[Source]) -> Iterator[list[Source]]:
             yield order + sources[len(inner) :]
 
 
+def connected_orders(sources: list[Source], tables: Mapping[str, Table], compiler: Compiler) -> Iterator[list[Source]]:
+    """Yields an order for each first table. It goes on with the table that has the best index, among those for which
+    the earlier tables' columns are of use, and so may leave some out."""
+
+    def rank(source: Source, outer: Compiler) -> tuple[int, ...]:
+        own = compiler.for_table(tables[source.alias], source.alias)
+        try:
+            return plan_searches(Clause(source.condition, own, outer, is_loose=True))[0].rank
+        except UnsupportedByPlan:
+            return ()
+
+    joinable = sources if 1 < len(sources) <= CONNECTED_TABLES_MAX else []
+    alone = {source.alias: rank(source, compiler.without_row()) for source in joinable}
+    for first in sources:
+        order = [first]
+        outer = compiler.for_table(tables[first.alias], first.alias)
+        while True:
+            ranks = [(rank(source, outer), source) for source in joinable if source.alias not in outer.scopes]
+            if not (better := [(own, source) for own, source in ranks if own > alone[source.alias]]):
+                break
+            order.append(source := max(better, key=itemgetter(0))[1])
+            outer = outer.joined(source.alias, tables[source.alias])
+        yield order
+
+
 def qualifiers(condition: Tree | None) -> set[str]:
     return {fold_case(["", *name_parts(one["fields"])][-2]) for one in find_nodes(condition, "ColumnRef")}
 
@@ -91,7 +118,7 @@ class RowFinder:
             clause = Clause(condition, compiler.for_table(tables[alias], alias), compiler, is_loose and not is_outer)
             self.joins.append((plan_searches(clause)[0], is_outer))
             compiler = compiler.joined(alias, tables[alias])
-        compiler.scopes = {alias: compiler.scopes[alias] for alias in tables}
+        compiler.scopes = {alias: compiler.scopes[alias] for alias in tables if alias in compiler.scopes}
         self.compiler, self._clause = compiler, Clause(where, compiler, compiler.without_row(), is_loose)
         self._searches = dict[Order | None, list[Search]]()
 
@@ -102,7 +129,7 @@ class RowFinder:
             with suppress(RecursionError):
                 self._searches[order] = plan_searches(self._clause, order)
         if not self._searches[order]:
-            raise UnsupportedByPlan
+            raise UnsupportedByPlan(NO_SEARCH)
         return self._searches[order]
 
 
@@ -157,7 +184,7 @@ class Window:
             None
         }
         if len(meanings) != 1 or (place := meanings.pop()) is None:
-            raise UnsupportedByPlan
+            raise UnsupportedByPlan("ORDER BY has more than columns")
         return lambda _: place, direction
 
     def order(self, frame: EvaluationInputs) -> Order:
@@ -199,5 +226,4 @@ def extreme_as_query(query: Tree, call: Tree) -> Tree:
 
 def promise(lookup: Lookup) -> tuple[int, ...]:
     """Ranks the orders in which tables could be joined."""
-    first = lookup.searches[0]
-    return (0, *first.rank) if isinstance(first, RangeSearch) else (1,)
+    return lookup.searches[0].rank

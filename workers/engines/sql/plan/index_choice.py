@@ -13,7 +13,8 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.postgres import walk_nodes
+from workers.engines.sql.parse.duckdb_text import for_duckdb_parser
+from workers.engines.sql.parse.postgres import Tree, walk_nodes
 from workers.engines.sql.parse.scanner import cached_by_text
 from workers.engines.sql.parse.syntax_tree import (
     TEXT_MAX,
@@ -24,13 +25,14 @@ from workers.engines.sql.parse.syntax_tree import (
     fold_case,
     parse_query,
 )
-from workers.engines.sql.plan.expressions import KEY_COLUMN, KEY_PLACE
+from workers.engines.sql.plan.expressions import KEY_COLUMN, KEY_PLACE, all_of, comparison
 from workers.engines.sql.plan.index_keys import key_builder
+from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import CHAR, INET
 from workers.engines.sql.schema.table import INTEGERS, Column, Table
-from workers.engines.sql.values.ordered_keys import KeyRange, OrderedIndex, value_encoder
 from workers.engines.sql.values.scalars import UnsupportedByPlan, base_type_name, format_value, parser_for_column
-from workers.engines.sql.values.types import type_named
+from workers.engines.sql.values.types import BPCHAR, NAME, type_named
+from workers.engines.sql.wire import Dialect
 
 KEYS_MAX = 100  # keys per table in one query
 INDIRECT = ("TABLE_FUNCTION", "SHOW_REF")  # These can name a table by a string.
@@ -66,20 +68,6 @@ class IndexChoice:
             return [*dict.fromkeys(filter(self.table.may_contain_key, texts[0]))]
         return [*dict.fromkeys(filter(None, map(self.entry_of.key_of_values, itertools.product(*texts))))]
 
-    def entries(self, values: Sequence[Sequence[Any]], most: int) -> Sequence[str | KeyRange]:
-        """As `keys`, but an index that has only ordered entries gives ranges."""
-        keys = self.keys(values, most)
-        if self.index is None or self.names_rows or self.index.has_value_sets:
-            return keys
-        encoders = (value_encoder(self.table.columns[place]) for place in self.places)
-        try:
-            encoded = [
-                [encode(format_value(one)) for one in some] for encode, some in zip(encoders, values, strict=True)
-            ]
-        except SqlError:
-            raise UnsupportedByPlan from None
-        return [*map(OrderedIndex(self.table, self.index).range_of, itertools.product(*encoded))]
-
 
 class TableUse(NamedTuple):
     """One place at which a query reads a table."""
@@ -94,7 +82,7 @@ def uses_of_tables(query: str) -> dict[str, list[TableUse]]:
     """Returns each table's uses by its folded name, or nothing if the query may read tables indirectly."""
     tree = Node()
     with suppress(*UNREAD), empty_database().cursor() as cursor:
-        tree = parse_query(cursor, query) if len(query) <= TEXT_MAX else tree
+        tree = parse_query(cursor, query)
     parts = [node for node in walk_nodes(tree) if isinstance(node.get("type"), str)]
     if any(node["type"] in INDIRECT for node in parts):
         return {}
@@ -119,29 +107,46 @@ def tables_allowing_pushdown(source: Node) -> Iterator[Node]:
         yield from tables_allowing_pushdown(source["right"])
 
 
-def keys_for_query(table: Table, uses: list[TableUse]) -> tuple[list[str] | None, list[KeyRange]]:
-    """The keys of entries and of rows for a query on a snapshot, and ranges; None if the table must be scanned."""
-    found = set[str | KeyRange]()
+def fixed_values(
+    query: str, parameters: Sequence[str | None], dialect: Dialect, table: Table, names: list[str]
+) -> list[dict[int, list[str]]]:
+    """For each use of the table under one of its names, the values to which conditions restrict its columns."""
+    uses = uses_of_tables(for_duckdb_parser(query, dialect.postgres)) if len(query) <= TEXT_MAX else {}
+    own = [use for name, listed in uses.items() if name.lower() in names for use in listed]
+    return [_fixed_values(table, use, parameters) for use in own]
+
+
+def row_keys(table: Table, fixed: list[dict[int, list[str]]]) -> list[str] | None:
+    """The keys of all rows with these values, if they are few and follow from the values alone."""
+    keys = set[str]()
     try:
-        for use in uses:
-            choice = IndexChoice(table, fixed := _fixed_values(table, use))
-            found.update(choice.entries([fixed[place] for place in choice.places], KEYS_MAX))
+        for values in fixed:
+            if not (choice := IndexChoice(table, values)).names_rows:
+                return None
+            keys.update(choice.keys([values[place] for place in choice.places], KEYS_MAX))
     except UnsupportedByPlan:
-        return None, []
-    if not uses or len(found) > KEYS_MAX:
-        return None, []
-    return sorted(one for one in found if isinstance(one, str)), [one for one in found if isinstance(one, KeyRange)]
+        return None
+    return sorted(keys) if fixed and len(keys) <= KEYS_MAX else None
 
 
-def _fixed_values(table: Table, use: TableUse) -> dict[int, list[Any]]:
-    """The values to which conditions restrict columns, by their places."""
+def as_condition(table: Table, fixed: dict[int, list[str]]) -> Tree:
+    """The same restrictions in PostgreSQL's tree."""
+    terms = list[Tree]()
+    for place, texts in fixed.items():
+        column = {"ColumnRef": {"fields": [{"String": {"sval": table.columns[place].name}}]}}
+        items = [{"A_Const": {"sval": {"sval": text}}} for text in texts]
+        terms.append(comparison(column, "=", {"List": {"items": items}}, "AEXPR_IN"))
+    return all_of(terms)
+
+
+def _fixed_values(table: Table, use: TableUse, parameters: Sequence[str | None]) -> dict[int, list[str]]:
     columns = enumerate(table.columns) if table.is_owned else [(KEY_PLACE, KEY_COLUMN)]
-    alias, fixed = fold_case(use.source["alias"] or use.source["table_name"]), dict[int, list[Any]]()
+    alias, fixed = fold_case(use.source["alias"] or use.source["table_name"]), dict[int, list[str]]()
     for (place, column), (tested, *values) in itertools.product(columns, _equalities(use.conditions)):
         *owner, name = map(fold_case, tested.get("column_names", [""]))
         if name == fold_case(column.name) and (owner == [alias] or (use.is_only_table and not owner)):
             with suppress(UnsupportedByPlan):
-                fixed[place] = [_exact_value(one, column) for one in values]
+                fixed[place] = [format_value(_exact_value(value, column, parameters)) for value in values]
     return fixed
 
 
@@ -154,19 +159,26 @@ def _equalities(conditions: Sequence[Node]) -> Iterator[list[Node]]:
             yield from ([one["left"], one["right"]], [one["right"], one["left"]])
 
 
-def _exact_value(node: Node, column: Column) -> Any:
+def _exact_value(node: Node, column: Column, parameters: Sequence[str | None]) -> Any:
     """A constant in the column's type. Raises UnsupportedByPlan for other nodes, and casts that could change it."""
     kind = base_type_name(column)
     match node:
         case {"class": "CAST", "child": child, "type_expr": {"type_name": name, "children": sizes}}:
-            value, own = _exact_value(child, column), known.duck if (known := type_named(name)) else ""
+            value = _exact_value(child, column, parameters)
+            own = known.duck if (known := type_named(name)) and known not in (NAME, BPCHAR) else ""
             if own == kind == "DECIMAL":
                 if len(sizes) == 2 and -value.as_tuple().exponent <= int(sizes[1]["literal"]["text"]):
                     return value
             elif not sizes and (own == kind or {own, kind} <= {*INTEGERS} or (own, kind) == ("VARCHAR", INET)):
                 return value
-        case {"literal": {"kind": "STRING", "text": text}} if kind in (CHAR, INET):
-            return text
+        case {"class": "PARAMETER", "identifier": number} if number.isdecimal() and len(number) < 9:
+            if 0 < int(number) <= len(parameters) and (text := parameters[int(number) - 1]) is not None:
+                return _exact_value({"literal": {"kind": "STRING", "text": text}}, column, ())
+        case {"literal": {"kind": "STRING", "text": text}} if kind == CHAR:
+            return text.rstrip(" ")
+        case {"literal": {"kind": "STRING", "text": text}} if kind == INET:
+            with suppress(SqlError):
+                return parse_address(text).text
         case {"literal": {"kind": form, "text": text}} if kind != "DOUBLE":
             if form in ("STRING", kind) or (form in ("INTEGER", "NUMERIC") and kind in (*INTEGERS, "DECIMAL")):
                 return parser_for_column(column)(text)

@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Plan:
-    """The compiled clauses of one shape, by name. None stands for one that duckdb computes."""
+    """The compiled clauses of one shape, by name. One that duckdb computes has the reason instead."""
 
     table: Table | None = None
     parts: dict[Hashable, Any] = field(default_factory=dict)
@@ -95,6 +95,7 @@ class BoundPlan:
 
     def __init__(self, plan: Plan, dialect: Dialect, frame: EvaluationInputs, leaves: Sequence[Tree] = ()) -> None:
         self.plan, self.dialect, self.frame, self._leaves = plan, dialect, frame, leaves
+        self.uses_indexes = True
 
     @cached_property
     def _slot_by_constant(self) -> dict[int, int]:
@@ -115,8 +116,8 @@ class BoundPlan:
         if name not in plan.parts:
             try:
                 plan.parts[name] = build(Compiler(table, self.dialect, self._slot_by_constant, alias, is_upsert))
-            except (UnsupportedByPlan, RecursionError):
-                plan.parts[name] = None
-        if (found := plan.parts[name]) is None:
-            raise UnsupportedByPlan
-        return cast(T, found)
+            except (UnsupportedByPlan, RecursionError) as error:
+                plan.parts[name] = str(error)
+        if isinstance(part := plan.parts[name], str):
+            raise UnsupportedByPlan(part)
+        return cast(T, part)

@@ -31,6 +31,7 @@ from workers.engines.sql.values.storing import Texts
 
 Order = tuple[tuple[int, Direction], ...]  # the positions of the columns of ORDER BY
 
+NO_SEARCH = "a condition is not simple, or needs several indexes"
 SEARCHES_MAX = 3  # so many indexes are tried before the table is scanned
 
 
@@ -41,10 +42,6 @@ class Clause(NamedTuple):
     compiler: Compiler
     outer: Compiler  # has the tables whose columns may give the values
     is_loose: bool = False  # further rows do no harm, so there is no filter
-
-    @classmethod
-    def of(cls, where: Tree | None, compiler: Compiler) -> Clause:
-        return cls(where, compiler, compiler.without_row())
 
 
 class FilteredSearch:
@@ -66,6 +63,8 @@ class FilteredSearch:
 
 class IndexSearch(FilteredSearch):
     """Finds rows by `key`, or by the values of all columns of an index that is unique or has no order."""
+
+    rank = (1,)  # above that of any range
 
     def __init__(self, clause: Clause) -> None:
         compiler, wanted, terms = clause.compiler, dict[int, Compute](), dict[int, Tree]()
@@ -112,7 +111,7 @@ class RangeSearch(FilteredSearch):
         is_limited = any(one.sign != NOT_NULL for one in self._bounds)
         if not (fixed or self._bounds or matched or (self.is_sorted and self.filter is None)):
             raise UnsupportedByPlan
-        self.rank = len(fixed), is_limited, self.is_sorted, matched, -len(index.columns)
+        self.rank = 0, len(fixed), is_limited, self.is_sorted, matched, -len(index.columns)
 
     def _match_order(self, wanted: list[tuple[int, Direction]], is_postgres: bool) -> int:
         """Chooses the direction, and returns how many columns of ORDER BY the index then sorts."""
@@ -181,5 +180,5 @@ def plan_searches(clause: Clause, order: Order | None = None) -> list[Search]:
     ranges.sort(key=lambda one: one.rank, reverse=True)
     found += ranges
     if not found:
-        raise UnsupportedByPlan
+        raise UnsupportedByPlan(NO_SEARCH)
     return found[:SEARCHES_MAX]

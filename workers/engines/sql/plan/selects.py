@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import pyarrow as pa
 
+from workers.engines.sql.locks.clauses import SKIP, WAIT
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.dml import PLAIN_QUERY
 from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
@@ -54,14 +55,21 @@ def plan_select(
     query: Tree, sources: list[Source], tables: list[Table], frame: EvaluationInputs, compiler: Compiler
 ) -> PlannedSelect:
     """Plans a query in the order of its tables that has the best indexes."""
+    for clause in (node["LockingClause"] for node in query.get("lockingClause", ())):
+        policies = (WAIT, SKIP) if tables[0].is_owned else (WAIT,)
+        if query["lockingClause"][1:] or "lockedRels" in clause or clause["waitPolicy"] not in policies:
+            raise UnsupportedByPlan("the locking clause has options")
     by_alias = {source.alias: table for source, table in zip(sources, tables, strict=True)}
     plans = dict[PlannedSelect, tuple[int, ...]]()
+    reason = ""
     for order in join_orders(sources) if len(by_alias) == len(sources) else ():
-        with suppress(UnsupportedByPlan):
+        try:
             plan = PlannedSelect(query, order, by_alias, compiler)
             plans[plan] = promise(plan.lookup(frame)) if sources[1:] else ()
+        except UnsupportedByPlan as error:
+            reason = reason or str(error)
     if not plans:
-        raise UnsupportedByPlan
+        raise UnsupportedByPlan(reason)
     return max(plans, key=plans.__getitem__)
 
 

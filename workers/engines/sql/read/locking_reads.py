@@ -92,13 +92,10 @@ class RowLocker:
         self._transaction.add_step(step)
 
     async def _planned_locks(self, statement: postgres.Statement, table: str, keys: list[str]) -> Wanted:
-        """The locks of a plan's rows; none if its clause has options."""
-        match statement.fields.get("lockingClause"):
-            case [{"LockingClause": {"strength": strength, **others}}] if others == {"waitPolicy": WAIT}:
-                await self._permitted(table, ["UPDATE"])
-                names = map(key_lock_name, keys if "sortClause" in statement.fields else sorted(keys))
-                return {table_lock_name(table): Strength.SHARE} | dict.fromkeys(names, STRENGTHS[strength])
-        return {}
+        await self._permitted(table, ["UPDATE"])
+        strength = STRENGTHS[statement.fields["lockingClause"][0]["LockingClause"]["strength"]]
+        names = map(key_lock_name, keys if "sortClause" in statement.fields else sorted(keys))
+        return {table_lock_name(table): Strength.SHARE} | dict.fromkeys(names, strength)
 
     async def can_read_unlocked(self, statement: postgres.Statement, table: str, keys: list[str]) -> bool:
         """In autocommit the locks would end with the query. So it is enough that they are free before it reads."""
@@ -107,9 +104,7 @@ class RowLocker:
 
     async def lock_read_rows(self, statement: postgres.Statement, table: str, keys: list[str], marks: Marks) -> bool:
         """Locks the rows that a plan has read. Returns whether they are unchanged; otherwise `lock` must follow."""
-        if not (wanted := await self._planned_locks(statement, table, keys)):
-            return False
-        await self._locks.acquire(wanted, self._number)
+        await self._locks.acquire(await self._planned_locks(statement, table, keys), self._number)
         if not self.commits_at_once and await self._transaction.keys.changed_keys(marks):
             return False
         own = {key: marks[key] for key in map(str.encode, keys) if key in marks}

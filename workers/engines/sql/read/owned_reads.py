@@ -11,6 +11,7 @@ from typing import Any
 
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
+from workers.engines.sql.plan.statements import TooManyRows
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
 from workers.engines.sql.txn.marks import KeyClient
@@ -24,11 +25,10 @@ from workers.engines.sql.txn.transaction import (
     Transaction,
 )
 from workers.engines.sql.values.ordered_keys import KeyRange, row_key_of_member
-from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 
 NOTHING = StatementStep()
-PLANNED_ROWS_MAX = 200  # the most rows that an index names for a plan, besides two for each value
+PLANNED_ROWS_MAX = 200  # the most rows for each of many values, in an index without order
 RANGE_ROWS_MAX = 2_000  # the most rows that a statement reads from ranges of one index
 PIPELINE_BYTES = 1 << 16  # the size of commands: they must fit into the socket, or large replies block them
 
@@ -114,7 +114,7 @@ class CachingRowReader:
         return {key: row for key in keys if (row := self.row(key))}
 
     async def rows_by_index(self, search: IndexSearch, entries: list[str]) -> dict[str, Texts]:
-        """The rows of some entries of the search's index. Raises UnsupportedByPlan if they are many."""
+        """The rows of some entries of the search's index. Raises TooManyRows if they are many."""
         assert search.index is not None and search.entry_of is not None
         keys = await self._all_index_members(entries) if search.index.number else entries
         rows = await self.existing_rows(keys)
@@ -126,13 +126,13 @@ class CachingRowReader:
         return rows
 
     async def rows_in_ranges(self, search: RangeSearch, ranges: list[KeyRange]) -> dict[str, Texts]:
-        """The rows that were in the ranges at one instant, and still are. Raises UnsupportedByPlan if they are many."""
+        """The rows that were in the ranges at one instant, and still are. Raises TooManyRows if they are many."""
         transaction, table, spans = self._transaction, search.table, [one.of_members for one in ranges]
         if not ranges:
             return {}
         (pages,) = await transaction.keys.call([read_command(table, spans, RANGE_ROWS_MAX, with_rows=False)])
         if pages is None:
-            raise UnsupportedByPlan
+            raise TooManyRows(table)
         stored = [(span, members) for span, (members, _) in zip(spans, pages, strict=True)]
         listed = [
             (one, row_key_of_member(table, member))
@@ -156,14 +156,13 @@ class CachingRowReader:
         return found
 
     async def _all_index_members(self, entries: list[str]) -> list[str]:
-        for some in split_pipelines(
-            [(b"SRANDMEMBER", key.encode(), b"%d" % (PLANNED_ROWS_MAX + 1)) for key in entries]
-        ):
+        most = max(PLANNED_ROWS_MAX, RANGE_ROWS_MAX // max(1, len(entries)))
+        for some in split_pipelines([(b"SRANDMEMBER", key.encode(), b"%d" % (most + 1)) for key in entries]):
             keys = [command[1].decode() for command in some]
             replies = await self._read(keys, some)
             sizes = [len(reply or ()) for reply in replies]
-            if max(sizes) > PLANNED_ROWS_MAX or sum(sizes) > PLANNED_ROWS_MAX + 2 * len(sizes):
-                raise UnsupportedByPlan
+            if max(sizes) > most or sum(sizes) > RANGE_ROWS_MAX:
+                raise TooManyRows(table_being_written(self))
             for key, reply in zip(keys, replies, strict=True):
                 self._cache_reply(key, b"SRANDMEMBER", reply)
         return sorted(

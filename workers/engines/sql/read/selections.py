@@ -18,6 +18,7 @@ from workers.engines.sql.plan.by_index import FEW_ROWS, evaluate_rows
 from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, EvaluationInputs
 from workers.engines.sql.plan.finders import Lookup, RowFinder
 from workers.engines.sql.plan.searches import IndexSearch, RangeSearch, Search
+from workers.engines.sql.plan.statements import RowsChanged, StatementPlan, TooManyRows
 from workers.engines.sql.read import prefix_rows
 from workers.engines.sql.read.owned_reads import (
     RANGE_ROWS_MAX,
@@ -40,14 +41,6 @@ Rows = dict[str, Texts]
 
 ATTEMPTS = 3
 SPARE_ROWS = 8  # are read beyond LIMIT at first, if some rows may not count
-
-
-class RowsChanged(Exception):
-    """A write came between two reads of the query."""
-
-
-class NeedsSnapshot(UnsupportedByPlan):
-    """The indexes name too many rows, or those keep changing."""
 
 
 class CommittedReader(CachingRowReader):
@@ -108,15 +101,57 @@ class CommittedReader(CachingRowReader):
         return found
 
 
-class PlannedQueryRunner:
-    """Reads the rows of one query. Methods raise UnsupportedByPlan or SqlError, after which it can use a snapshot."""
+class PlanReader:
+    """Reads the rows that a plan finds by indexes. Methods raise UnsupportedByPlan or SqlError."""
 
     def __init__(
         self, transaction: Transaction, fences: SchemaFenceCache, keys: KeyClient, frame: EvaluationInputs
     ) -> None:
-        self._transaction, self._fences, self._keys, self._frame = transaction, fences, keys, frame
+        self._transaction, self._fences, self._keys, self.frame = transaction, fences, keys, frame
         self.marks, self._ranges = Marks(), list[SeenRange]()
         self.reads = list[tuple[Table, Search | None, Rows]]()
+        self._is_beside_snapshot = False
+        self._guards = Marks()  # while these hold, a snapshot agrees with the rows
+
+    @property
+    def searches(self) -> list[Search]:
+        return [search for _, search, _ in self.reads if search]
+
+    async def fetch(self, plan: StatementPlan, locks: bool, guards_snapshot: bool) -> dict[int, Rows]:
+        """The rows of each table outside the plan's snapshot, by its number. They agree with that snapshot if either
+        they do not change until it is taken or, with `guards_snapshot`, its own tables do not."""
+        if not (plan.uses or plan.listed):
+            return {}
+        self._is_beside_snapshot = bool(plan.snapshot)
+        guards_rows = self._is_beside_snapshot and not guards_snapshot
+        try:
+            if guards_snapshot:
+                prefixes = {read.table.prefix for read in plan.snapshot if read.table.is_kept_in_memory}
+                self._guards = await self._keys.watch_key_versions(chain(*map(watch_names_for_prefix, prefixes)))
+            await self.read([use.lookup(self.frame) for use in plan.uses], locks or guards_rows, plan.listed)
+            if guards_rows:  # comparing the ranges later would miss a row that came and went
+                buckets = {bucket for seen in self._ranges for bucket in seen.span.buckets}
+                self._guards = await self._keys.watch_key_versions(buckets) | self.marks
+                if await self._keys.changed_ranges(self._ranges):
+                    raise RowsChanged
+        finally:
+            self._keys.release()
+        by_table = dict[int, Rows]()
+        for table, _, rows in self.reads:
+            if all(read.table.number != table.number for read in plan.snapshot):
+                by_table.setdefault(table.number, {}).update(rows)
+        return by_table
+
+    async def verify_after_snapshot(self) -> None:
+        try:
+            if await self._keys.changed_keys(self._guards):
+                raise RowsChanged
+        finally:
+            self._keys.release()
+
+    async def add_to_transaction(self, verifies: bool) -> None:
+        await self._transaction.add_reads(self.marks, self._ranges, verifies)
+        self._transaction.rely_on_definitions(table for table, _, _ in self.reads)
 
     async def read(
         self, lookups: Sequence[Lookup], locks: bool = False, listed: Sequence[tuple[Table, list[str]]] = ()
@@ -129,7 +164,7 @@ class PlannedQueryRunner:
                     return await self._attempt(lookups, locks, listed, attempt == ATTEMPTS)
         finally:
             self._keys.release()
-        raise NeedsSnapshot
+        raise RowsChanged
 
     async def _attempt(
         self, lookups: Sequence[Lookup], locks: bool, listed: Sequence[tuple[Table, list[str]]], is_last: bool
@@ -139,7 +174,7 @@ class PlannedQueryRunner:
         marks_first = locks or transaction.is_isolated or not is_single or (bool(joined) and not is_last)
         if joined and not marks_first:  # the first table may change freely if the others do not change at all
             if not isinstance(lookups[0].searches[0], RangeSearch):
-                raise NeedsSnapshot
+                raise RowsChanged
             self.marks = await self._keys.watch_key_versions(chain(*map(watch_names_for_prefix, joined)))
         found = [await self._find(one, marks_first) for one in lookups]
         for lookup, rows in zip(lookups, found, strict=True):
@@ -148,12 +183,11 @@ class PlannedQueryRunner:
         for table, keys in listed:
             self.reads.append((table, None, await self._reader(table).existing_rows(keys)))
         is_atomic = is_single and not joined and isinstance(self.reads[0][1], RangeSearch)
-        if transaction.is_isolated:
-            verifies = transaction.has_read or not (is_atomic and is_last)
-            await transaction.add_reads(self.marks, self._ranges, verifies)
-            transaction.rely_on_definitions(table for table, _, _ in self.reads)
+        if transaction.is_isolated and not self._is_beside_snapshot:
+            await self.add_to_transaction(transaction.has_read or not (is_atomic and is_last))
             return found
-        is_verified = is_atomic or not (listed or any(isinstance(search, RangeSearch) for _, search, _ in self.reads))
+        has_ranges = any(isinstance(search, RangeSearch) for _, search, _ in self.reads)
+        is_verified = is_atomic or not (listed or has_ranges or transaction.is_isolated)
         if not is_verified and (
             await self._keys.changed_ranges(self._ranges) or await self._keys.changed_keys(self.marks)
         ):
@@ -162,7 +196,7 @@ class PlannedQueryRunner:
 
     def _reader(self, table: Table) -> CommittedReader:
         if self._transaction.is_isolated and not table.is_owned:
-            raise UnsupportedByPlan
+            raise UnsupportedByPlan("an isolated transaction reads a table over a prefix")
         return CommittedReader(self._transaction, self._fences, table, self._keys, self.marks)
 
     async def _find(self, lookup: Lookup, marks_first: bool) -> Rows:
@@ -174,18 +208,18 @@ class PlannedQueryRunner:
                 for limit in _page_sizes(search, wanted):
                     self.marks, self._ranges, self.reads = {**marks}, [*ranges], [*reads]
                     pages = await self._read_first_table(finder.first_table, search, limit, marks_first)
-                    rows = search.filter_rows(self._frame, await self._join_all(finder, self.reads[-1][2]))
+                    rows = search.filter_rows(self.frame, await self._join_all(finder, self.reads[-1][2]))
                     if _are_enough(pages, rows, wanted):
                         return rows
-                raise NeedsSnapshot
+                raise TooManyRows(finder.first_table)
             except UnsupportedByPlan as error:
                 failure = error
         raise failure
 
     async def _read_first_table(self, table: Table, search: Search, limit: int, marks: bool) -> list[Page]:
         if isinstance(search, RangeSearch):
-            return await self._read_ranges(table, search, search.ranges(self._frame), limit, marks)
-        rows = await self._reader(table).rows(search, search.index_entry_keys(self._frame), not marks)
+            return await self._read_ranges(table, search, search.ranges(self.frame), limit, marks)
+        rows = await self._reader(table).rows(search, search.index_entry_keys(self.frame), not marks)
         self.reads.append((table, search, rows))
         return []
 
@@ -197,16 +231,16 @@ class PlannedQueryRunner:
             for (key, row), own in zip(before.items(), partners, strict=True):
                 rows |= {f"{key}\0{other}": row + values for other, values in (own or missing).items()}
                 if len(rows) > PLANNED_KEYS_MAX:
-                    raise UnsupportedByPlan
+                    raise TooManyRows(search.table)
         return rows
 
     async def _read_partners(self, search: Search, rows: Rows, width: int) -> Iterator[Rows]:
         """For each row, the rows of the search's table that match it."""
-        frame, table, by_target = self._frame, search.table, dict[Any, Rows]()
+        frame, table, by_target = self.frame, search.table, dict[Any, Rows]()
         compute = search.ranges if isinstance(search, RangeSearch) else search.index_entry_keys
         lists = evaluate_rows(compute, frame, [*rows.items()], width)
         if len(targets := [*dict.fromkeys(chain(*lists))]) > PLANNED_KEYS_MAX:
-            raise NeedsSnapshot
+            raise TooManyRows(table)
         if isinstance(search, RangeSearch):
             pages = await self._read_ranges(table, search, targets, 0, marks=True)
             by_target = {one: page.rows for one, page in zip(targets, pages, strict=True)}
@@ -236,7 +270,7 @@ class PlannedQueryRunner:
             if pending:
                 members = sorted({*members, *self._transaction.members.within(span)}, reverse=search.backwards)
                 if len(members := members[: limit or None]) > RANGE_ROWS_MAX:
-                    raise NeedsSnapshot
+                    raise TooManyRows(table)
                 keys = {one: row_key_of_member(table, one) for one in members}
             visible = ChainMap(pending, stored) if pending else stored
             pages.append(build_page(search, asked, keys, visible, not 0 < limit <= len(members)))
@@ -257,9 +291,9 @@ class PlannedQueryRunner:
         try:
             (replies,), marks = await self._keys.read_then_watch([command], [fence])
         except SqlError as error:  # beside writers the script takes locks, which a full disk or a mirror may refuse
-            raise error if error.code in TRANSIENT else NeedsSnapshot() from None
+            raise error if error.code in TRANSIENT else TooManyRows(table, error.message) from None
         if replies is None:
-            raise NeedsSnapshot
+            raise TooManyRows(table)
         await self._fences.verify_definition_current(table, fence, marks[fence])
         self.marks.setdefault(fence, marks[fence])
         return list(replies)

@@ -10,7 +10,8 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import UTC, datetime
-from typing import NamedTuple, Protocol
+from functools import partial
+from typing import NamedTuple
 
 import duckdb
 import pyarrow as pa
@@ -30,10 +31,10 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory.snapshot import PIECE_BYTES, serialize_table
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
 from workers.engines.sql.parse.syntax_tree import CLOSED, fold_case
-from workers.engines.sql.plan.index_choice import keys_for_query, uses_of_tables
 from workers.engines.sql.plan.join_placement import choose_placement
 from workers.engines.sql.plan.joins import TableSchema, input_name
 from workers.engines.sql.plan.query_split import PARTIALS, SplitQuery, split_query
+from workers.engines.sql.plan.statements import TableRead
 from workers.engines.sql.rewrite.functions import register_functions
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext
 from workers.engines.sql.rewrite.statement import PreparedQuery, prepare_query
@@ -43,7 +44,6 @@ from workers.engines.sql.run.peers import LocalProcess, QueryParticipants, Snaps
 from workers.engines.sql.run.sequence_functions import register_sequence_functions
 from workers.engines.sql.schema.table import Table, enum_labels_by_name
 from workers.engines.sql.values.conversion import arrow_schema_for_table
-from workers.engines.sql.values.ordered_keys import KeyRange
 from workers.engines.sql.values.result_types import (
     empty_table,
     extension_types,
@@ -58,7 +58,7 @@ QUERIES_MAX = 8  # concurrent queries; further ones wait
 SPLIT_BYTES = 4 << 20  # below this size, fetching remote rows is faster than splitting the query
 SERIES_ROWS = 10_000_000  # the row estimate for a series table, whose samples are not counted
 KEPT_MS = 5_000  # a snapshot outlives its query's timeout by this long
-TARGET = "the written table".ljust(64, "_")  # see Query.target; too long to be the name of a table
+TARGET = "the written table".ljust(64, "_")  # see QueryInputs.target; too long to be the name of a table
 
 
 def open_database(bytes_max: int) -> duckdb.DuckDBPyConnection:
@@ -92,54 +92,38 @@ class LockedView(NamedTuple):
     shows_key: bool = False  # adds the row's key as a last column, named like the view
 
 
-class TableRead(NamedTuple):
-    """The rows of a table that a query may depend on."""
-
-    table: Table
-    keys: list[str] | None  # None: all
-    entries: Sequence[str] = ()  # the index entries that list the rows
-    ranges: Sequence[KeyRange] = ()  # further entries, in ordered indexes
+Hold = Callable[[], Awaitable[SnapshotSizes]]  # takes a snapshot
 
 
-class IndexLookups(Protocol):
-    """The index lookups that a query needs, implemented in index_reads.py."""
+class QueryInputs(NamedTuple):
+    """What decides the meaning of a query, besides its text."""
 
-    async def resolve_row_keys(self, read: TableRead) -> TableRead: ...
-    async def read_rows(self, table: Table, keys: list[str]) -> pa.Table: ...
-    async def verify_unchanged(self) -> None: ...
+    parameters: Sequence[str | None] = ()
+    dialect: Dialect = DUCKDB
+    now: datetime | None = None  # when its transaction began
+    local: Mapping[str, pa.Table] = {}  # further tables, which only this query sees
+    views: Mapping[str, LockedView] = {}
+    target: Table | None = None  # an owned table that it also sees as TARGET, with its rows' keys
+    is_strict: bool = False  # not for defaults and checks, which may have been stored under laxer rules
 
 
-# Wraps the function that takes the snapshot.
-Guard = Callable[[list[TableRead], Callable[[], Awaitable[SnapshotSizes]]], Awaitable[SnapshotSizes]]
+class QueryRows(NamedTuple):
+    """Where the rows of a query's tables come from."""
+
+    snapshot: Sequence[TableRead]
+    overlays: Mapping[str, UncommittedRows] = {}  # for the snapshot's tables, by name
+    found: Mapping[int, dict[str, Texts]] = {}  # the rows of the other tables, by their numbers
+    guard: Callable[[Hold], Awaitable[SnapshotSizes]] | None = None  # encloses the taking of the snapshot
 
 
 class Query:
     """One statement with rows. It runs in a thread, and may be stopped from the loop."""
 
-    def __init__(
-        self,
-        home: LocalProcess,
-        visible: Visible,
-        text: str,
-        timeout_ms: int,
-        parameters: Sequence[str | None] = (),
-        dialect: Dialect = DUCKDB,
-    ) -> None:
-        self._parameters, self._dialect = parameters, dialect
-        self._db, self._visible, self._text, self._keep_ms = home.db, visible, text, timeout_ms + KEPT_MS
-        self.overlays: Mapping[str, UncommittedRows] = {}  # by table name
-        self.local: Mapping[str, pa.Table] = {}  # further tables, which only this query sees
-        self.views: Mapping[str, LockedView] = {}
-        self.take: Take | None = None  # gets rows as they are computed, and `run` returns only the others
-        self.keys: Mapping[int, list[str]] = {}  # restricts tables, by number, to these keys
-        self.guard: Guard = lambda _, hold: hold()
-        self.target: Table | None = None  # an owned table that it also sees as TARGET, with its rows' keys
-        self.indexes: IndexLookups | None = None
-        self.is_strict = False  # not for defaults and checks, which may have been stored under laxer rules
-        self.reads_store = False  # the rows that an index names come from the store, and not from memory
+    def __init__(self, home: LocalProcess, visible: Visible, text: str, timeout_ms: int, inputs: QueryInputs) -> None:
+        self.inputs, self._dialect = inputs, inputs.dialect
+        self._db, self._visible, self.text, self._keep_ms = home.db, visible, text, timeout_ms + KEPT_MS
+        self._overlays: Mapping[str, UncommittedRows] = {}
         self._stored = dict[int, pa.Table]()  # rows read from the store, by table number
-        self.found: Mapping[int, dict[str, Texts]] | None = None  # all rows that it needs, in place of a snapshot
-        self.now: datetime | None = None  # when its transaction began
         self._peers = QueryParticipants(home)
         self._exchange = RowExchange(self._peers, 0)
 
@@ -149,88 +133,70 @@ class Query:
 
     def tables(self) -> list[Table]:
         """Returns the visible tables whose names occur in the statement, even as a column's name."""
-        names = identifiers_in_text(self._text) | {self.target.name.lower() if self.target else ""}
-        names |= {view.table for view in self.views.values()}
+        names = identifiers_in_text(self.text) | {self.inputs.target.name.lower() if self.inputs.target else ""}
+        names |= {view.table for view in self.inputs.views.values()}
         return [table for table in self._visible.tables if table.name.lower() in names and table.is_table]
 
     def _views_with_tables(self) -> list[tuple[str, LockedView, Table]]:
-        pairs = ((name, view, table) for name, view in self.views.items() for table in self._visible.tables)
+        pairs = ((name, view, table) for name, view in self.inputs.views.items() for table in self._visible.tables)
         return [(name, view, table) for name, view, table in pairs if table.name.lower() == view.table]
 
-    def run(self) -> pa.Table:
-        """Runs the query, and returns its result. Raises SqlError."""
-        exchange, tables = self._exchange, self.tables()
+    def tables_by_name(self) -> dict[str, Table]:
+        """All names by which it can read a table, in lower case."""
+        named = {table.name.lower(): table for table in self.tables()}
+        named |= {name: table for name, _, table in self._views_with_tables()}
+        return named | ({TARGET: self.inputs.target} if self.inputs.target else {})
+
+    def run(self, rows: QueryRows, take: Take | None = None) -> pa.Table:
+        """Returns the result, except for the rows that `take` gets as they are computed. Raises SqlError."""
+        exchange = self._exchange
         try:
-            prepared = self._prepare_query(tables)
-            if not tables:
-                return prepared.with_client_column_names(self._run_unsplit(prepared, prepared.text, []))
-            if self.found is not None:
-                self._stored = {one.number: to_arrow(one, self.found.get(one.number, {})) for one in tables}
-                held = SnapshotSizes({number: rows.num_rows for number, rows in self._stored.items()}, 0, False)
-                return prepared.with_client_column_names(self._execute_query(prepared, tables, held))
-            reads = self._plan_reads(prepared.query, tables)
+            prepared = self._prepare_query(self.tables())
+            tables = [table for table in self.tables() if table.number in rows.found]
+            self._stored = {table.number: to_arrow(table, rows.found[table.number]) for table in tables}
+            tables += [read.table for read in rows.snapshot]
+            held = SnapshotSizes({}, 0, False)
             try:
-                held = exchange.wait_for_result(exchange.schedule_coroutine(self._take_snapshots(reads)))
-                return prepared.with_client_column_names(self._execute_query(prepared, tables, held))
+                if rows.snapshot:
+                    held = exchange.wait_for_result(exchange.schedule_coroutine(self._take_snapshots(rows)))
+                held.rows.update((number, stored.num_rows) for number, stored in self._stored.items())
+                return prepared.with_client_column_names(self._execute_query(prepared, tables, held, take))
             finally:
-                exchange.schedule_coroutine(self._peers.release_snapshots())
+                if rows.snapshot:
+                    exchange.schedule_coroutine(self._peers.release_snapshots())
         except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
             raise self._to_client_error(error) from None
 
-    async def _take_snapshots(self, reads: list[TableRead]) -> SnapshotSizes:
-        if indexes := self.indexes:
-            reads = [await indexes.resolve_row_keys(read) for read in reads]
-        stored = [one for one in reads if self.reads_store and one.table.is_owned and one.keys is not None]
-        kept = [read.table.number for read in reads if read.table.is_kept_in_memory and read not in stored]
-        keys = {read.table.number: read.keys for read in reads if read.keys is not None}
-
-        scanned = {read.table.name: read.table.number for read in reads if read.keys is None}
-        is_small = sum(one.rows.nbytes + sum(map(len, one.keys)) for one in self.overlays.values()) < PIECE_BYTES
-        sent = [(scanned[name], one) for name, one in self.overlays.items() if is_small and name in scanned]
+    async def _take_snapshots(self, rows: QueryRows) -> SnapshotSizes:
+        kept = [read.table.number for read in rows.snapshot if read.table.is_kept_in_memory]
+        keys = {read.table.number: read.keys for read in rows.snapshot if read.keys is not None}
+        scanned = {read.table.name: read.table.number for read in rows.snapshot if read.keys is None}
+        is_small = sum(one.rows.nbytes + sum(map(len, one.keys)) for one in rows.overlays.values()) < PIECE_BYTES
+        sent = [(scanned[name], one) for name, one in rows.overlays.items() if is_small and name in scanned]
         written = {number: (one.keys, serialize_table(one.rows)) for number, one in sent}
-
-        async def hold() -> SnapshotSizes:
-            if indexes:
-                self._stored = {one.table.number: await indexes.read_rows(one.table, one.keys or []) for one in stored}
-            held = await self._peers.take_snapshots(kept, keys, self._keep_ms, self._dialect, written)
-            if held.alike:  # otherwise a view replaces the written rows, in some processes for the second time
-                self.overlays = {name: one for name, one in self.overlays.items() if scanned.get(name) not in written}
-            held.rows.update((number, rows.num_rows) for number, rows in self._stored.items())
-            if indexes:
-                await indexes.verify_unchanged()
-            return held
-
-        return await self.guard(reads, hold)
+        hold = partial(self._peers.take_snapshots, kept, keys, self._keep_ms, self._dialect, written)
+        held = await (rows.guard(hold) if rows.guard else hold())
+        # Beside other versions a view replaces the written rows, in some processes for the second time.
+        replaced = written if held.alike else {}
+        self._overlays = {name: one for name, one in rows.overlays.items() if scanned.get(name) not in replaced}
+        return held
 
     def _open_duckdb_cursor(self) -> AbstractContextManager[duckdb.DuckDBPyConnection]:
         return self._exchange.running(connect(self._db, self._dialect))
 
     def _prepare_query(self, tables: list[Table]) -> PreparedQuery:
         schemas = {table.name: arrow_schema_for_table(table) for table in tables}
-        schemas |= {name: rows.schema for name, rows in self.local.items()}
-        schemas |= {TARGET: arrow_schema_for_table(self.target.with_key_column)} if self.target else {}
+        schemas |= {name: rows.schema for name, rows in self.inputs.local.items()}
+        schemas |= {TARGET: arrow_schema_for_table(self.inputs.target.with_key_column)} if self.inputs.target else {}
         for name, view, table in self._views_with_tables():
             schemas[name] = pa.schema([*schemas[table.name], *[pa.field(name, pa.string())] * view.shows_key])
         with self._open_duckdb_cursor() as cursor:
             enums = enum_labels_by_name(self._visible.tables)
             row_keys = {fold_case(table.name): _identifying_columns(table) for table in tables}
-            row_keys |= dict.fromkeys(map(fold_case, self.local), ())
-            row_keys |= {TARGET: (self.target.key_column,)} if self.target else {}
-            context = QueryContext(schemas, enums, self.now, self.is_strict, row_keys=row_keys)
-            return prepare_query(cursor, self._text, self._parameters, self._dialect, context)
-
-    def _plan_reads(self, text: str, tables: list[Table]) -> list[TableRead]:
-        """Which rows of each table are needed."""
-        uses, reads = {} if self.keys else uses_of_tables(text), list[TableRead]()
-        for table in tables:
-            own = uses.get(fold_case(table.name), []) + uses.get(TARGET, []) * (table == self.target)
-            own += [use for name, _, one in self._views_with_tables() if one == table for use in uses.get(name, [])]
-            keys, ranges = keys_for_query(table, own)
-            if table.is_owned:
-                reads.append(TableRead(table, None, keys or (), ranges))
-            else:
-                reads.append(TableRead(table, self.keys.get(table.number, keys)))
-        return reads
+            row_keys |= dict.fromkeys(map(fold_case, self.inputs.local), ())
+            row_keys |= {TARGET: (self.inputs.target.key_column,)} if self.inputs.target else {}
+            context = QueryContext(schemas, enums, self.inputs.now, self.inputs.is_strict, row_keys=row_keys)
+            return prepare_query(cursor, self.text, self.inputs.parameters, self._dialect, context)
 
     def _to_client_error(self, error: Exception) -> SqlError:
         why = self._exchange.failure_reason(error)
@@ -247,7 +213,7 @@ class Query:
             with self._open_duckdb_cursor() as cursor:
                 for table in self.tables():
                     cursor.register(table.name, empty_table(arrow_schema_for_table(table)))
-                for name, rows in self.local.items():
+                for name, rows in self.inputs.local.items():
                     cursor.register(name, rows)
                 found = bind_read_only(cursor, prepared.text)
                 empty = found.limit(0).to_arrow_table().rename_columns(found.columns)  # LIMIT renames duplicates
@@ -255,11 +221,13 @@ class Query:
         except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
             raise self._to_client_error(error) from None
 
-    def _execute_query(self, prepared: PreparedQuery, tables: list[Table], held: SnapshotSizes) -> pa.Table:
+    def _execute_query(
+        self, prepared: PreparedQuery, tables: list[Table], held: SnapshotSizes, take: Take | None
+    ) -> pa.Table:
         explain, text = prepared.explain, prepared.query
         inputs = [Input(table.name, table, held.rows.get(table.number, SERIES_ROWS)) for table in tables]
-        if self.target:
-            inputs.append(Input(TARGET, self.target.with_key_column, held.rows[self.target.number]))
+        if self.inputs.target:
+            inputs.append(Input(TARGET, self.inputs.target.with_key_column, held.rows[self.inputs.target.number]))
         inputs += [
             Input(f"{name} all", table.with_key_column, held.rows[table.number])
             for name, _, table in self._views_with_tables()
@@ -269,9 +237,8 @@ class Query:
             text = without_zones(self._db, self._dialect, text)
         if (
             held.alike
-            and not (self.overlays or self.local or self.target or self.views)
+            and not (self._overlays or self.inputs.local or self.inputs.target or self.inputs.views)
             and "(" not in explain
-            and not self._stored
             and self._peers.remote_processes
             and (samples or held.bytes_elsewhere >= SPLIT_BYTES)
         ):
@@ -279,16 +246,15 @@ class Query:
             found = None if plan is None else self._explain_split(plan, explain) if explain else self._run_split(plan)
             if found is not None:
                 return found
-        return self._run_unsplit(prepared, f"{explain} {text}" if explain else text, inputs)
+        return self._run_unsplit(prepared, f"{explain} {text}" if explain else text, inputs, take)
 
-    def _run_unsplit(self, prepared: PreparedQuery, text: str, inputs: list[Input]) -> pa.Table:
+    def _run_unsplit(self, prepared: PreparedQuery, text: str, inputs: list[Input], take: Take | None) -> pa.Table:
         """Runs the whole query in this process, fetching rows from the others."""
         with self._open_duckdb_cursor() as cursor:
             self._register_inputs(cursor, inputs)
             found = bind_read_only(cursor, text)
-            if self.take is None:
+            if take is None:
                 return fetch_typed_result(found)
-            take = self.take
             kinds = extension_types(found)
             return self._exchange.stream_batches(
                 found.to_arrow_reader(BATCH_ROWS),
@@ -297,22 +263,22 @@ class Query:
 
     def _register_inputs(self, cursor: duckdb.DuckDBPyConnection, inputs: list[Input]) -> None:
         """A table with an overlay becomes a view. The names of its parts are too long to be those of tables."""
-        parts = {f"{number:064}": one for number, one in enumerate(inputs) if one.table.name in self.overlays}
+        parts = {f"{number:064}": one for number, one in enumerate(inputs) if one.table.name in self._overlays}
         stored = [structs.replace(one, name=part, table=one.table.with_key_column) for part, one in parts.items()]
-        sources = [*(one for one in inputs if one.table.name not in self.overlays), *stored]
+        sources = [*(one for one in inputs if one.table.name not in self._overlays), *stored]
         self._exchange.register_inputs(cursor, [one for one in sources if one.table.number not in self._stored])
         for one in (one for one in sources if one.table.number in self._stored):
             cursor.register(
                 one.name, self._stored[one.table.number].select([name for name, _ in one.table.column_names_and_types])
             )
         for part, one in parts.items():
-            (keys, rows), key = self.overlays[one.table.name], one.table.key_column
+            (keys, rows), key = self._overlays[one.table.name], one.table.key_column
             cursor.register(f"{part} keys", pa.table({key: pa.array(keys, pa.string())}))
             cursor.register(f"{part} rows", rows)
             view = f'FROM "{part}" ANTI JOIN "{part} keys" USING ("{key}") UNION ALL FROM "{part} rows"'
             shown = ", ".join(quote_identifier(name) for name, _ in one.table.column_names_and_types)
             cursor.register(one.name, cursor.sql(f"SELECT {shown} FROM ({view})"))
-        for name, rows in self.local.items():
+        for name, rows in self.inputs.local.items():
             cursor.register(name, rows)
         for name, (_, wanted, shows_key), table in self._views_with_tables():
             key, source = quote_identifier(table.key_column), f'"{name} all"'
@@ -351,6 +317,8 @@ class Query:
         exchange, peers, halves = self._exchange, self._peers, plan.halves
         asked = Fragment(peers.moment, next(exchange.scans), halves.fragment, plan.inputs, peers.places)
         try:
+            for table in (table for table in self.tables() if table.number in self._stored):
+                exchange.wait_for_result(exchange.schedule_coroutine(peers.add_rows(table, self._stored[table.number])))
             partials = [
                 *exchange.remote_rows(asked, exchange.schedule_coroutine(peers.fetch_first_rows(asked, peers.places)))
             ]

@@ -13,11 +13,14 @@ from typing import Any, NamedTuple, Protocol
 
 import duckdb
 import msgspec
+import pyarrow as pa
 
 from workers.engines.sql.database import ENGINE
-from workers.engines.sql.memory.snapshot import Snapshot
+from workers.engines.sql.memory.snapshot import Snapshot, split_into_pieces
 from workers.engines.sql.memory.tables import TableCache
+from workers.engines.sql.schema.table import Table
 from workers.engines.sql.wire import (
+    AddRows,
     Dialect,
     Fragment,
     Gather,
@@ -100,6 +103,12 @@ class QueryParticipants:
             sum(one.bytes for one, place in zip(counts, self.places, strict=True) if place != self.home.place),
             all(one.engine == ENGINE for one in counts),
         )
+
+    async def add_rows(self, table: Table, rows: pa.Table) -> None:
+        """Adds a table to the snapshots, with all its rows in one process. Raises Refused."""
+        await self._gather_replies(AddRows(self.moment, table, b""), self.places)
+        for piece in split_into_pieces([rows]):
+            await self._gather_replies(AddRows(self.moment, table, piece.rows), self.places[:1])
 
     async def fetch_first_rows(self, asked: Scan | Fragment, places: Sequence[Place]) -> list[Piece]:
         """The first rows of each of these processes; empty if none has any. Raises Refused."""

@@ -40,6 +40,7 @@ CHANGEABLE = {  # changeable settings, with their defaults
     "default_transaction_deferrable": "off",
     "default_transaction_isolation": "read committed",
     "default_transaction_read_only": "off",
+    "enable_indexscan": "on",
     "extra_float_digits": "1",
     "idle_in_transaction_session_timeout": "0",
     "idle_session_timeout": "0",
@@ -137,7 +138,7 @@ def validate_setting(name: str, value: str, user: str) -> str:
         return FIXED[name][0]
     if plain == ISOLATION or name == "client_min_messages":
         return _require_allowed_value(name, small, LEVELS if plain == ISOLATION else MESSAGE_LEVELS)
-    if plain in MODES or name == "row_security":
+    if plain in MODES or name in ("enable_indexscan", "row_security"):
         return "on" if _require_allowed_value(name, small, ON + OFF) in ON else "off"
     if name in CHOICES:
         return _require_allowed_value(name, small, CHOICES[name])

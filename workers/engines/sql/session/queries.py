@@ -7,41 +7,47 @@ the query began. Otherwise SqlError is raised.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
 import pyarrow as pa
 
+from nodedb_node.membership import levels
 from nodedb_node.native.timeouts import RETRY_SHARE
 from workers.engines.sql.database import TRANSIENT, NotInMemory
 from workers.engines.sql.deadlines import Deadline
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.session_locks import UNREACHABLE
 from workers.engines.sql.parse import postgres
+from workers.engines.sql.parse.duckdb_text import split_explain
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
 from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.plan.by_index import Row
-from workers.engines.sql.plan.expressions import EvaluationInputs
-from workers.engines.sql.plan.finders import Source
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import IndexSearch
-from workers.engines.sql.plan.selects import PlannedSelect, plan_select, queried_tables
+from workers.engines.sql.plan.selects import PlannedSelect, queried_tables
+from workers.engines.sql.plan.statements import (
+    NO_SETBACKS,
+    RowsChanged,
+    Setbacks,
+    StatementPlan,
+    TableRead,
+    plan_compiled_select,
+    plan_query,
+)
 from workers.engines.sql.read.direct import direct_query
-from workers.engines.sql.read.index_reads import EntriesChanged, IndexReader
 from workers.engines.sql.read.locking_reads import RowLocker, Views, skipping_strength
-from workers.engines.sql.read.selections import NeedsSnapshot
-from workers.engines.sql.run.execute import QUERIES_MAX, Query, TableRead
+from workers.engines.sql.read.selections import PlanReader
+from workers.engines.sql.run.execute import QUERIES_MAX, Hold, Query, QueryInputs, QueryRows
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.run.sequence_functions import SequenceCallBridge
-from workers.engines.sql.session.narrowed import find_rows, with_index_scans
 from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.session.time_limit import TimeLimit
 from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.marks import KeyClient
-from workers.engines.sql.txn.transaction import ROWS_MAX, Isolation, ReadsInvalidated, StatementStep
+from workers.engines.sql.txn.transaction import ROWS_MAX, ReadsInvalidated, StatementStep
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.wire import Dialect, Visible
 from workers.engines.sql.write.writes import QueryScope, Select
@@ -55,20 +61,20 @@ T = TypeVar("T")
 
 
 class SelectionLimit(Deadline):
-    """Lets a part of a plan time out or be cancelled. Its other errors become UnsupportedByPlan."""
+    """Lets a part of a plan time out or be cancelled. After other errors `query_rows` retries or reports them."""
 
     def __init__(self, state: SessionState, late: tuple[str, ...]) -> None:
         state.check_cancelled()
         super().__init__(state.node.watchdog, state.timeout_s)
         self._state, self._late = state, late
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
         try:
             super().__exit__(kind)
         except TimeoutError:
             raise SqlError(*CANCELLED if self._state.cancelled else self._late) from None
-        if kind is not None and issubclass(kind, SqlError):
-            raise UnsupportedByPlan from None
+        if kind is not None and issubclass(kind, SqlError) and kind is not RowsChanged:
+            raise UnsupportedByPlan(str(details[0])) from None
 
 
 class Queries:
@@ -80,7 +86,6 @@ class Queries:
         self.common = dict[str, pa.Table]()  # the results of its WITH entries, if it writes
         self._query: Query | None = None
         self._loading_s = 0.0  # how long its queries have waited for tables to be loaded
-        self._unindexed = ""  # the running statement, if its plan has found that it needs a snapshot
         self._selection_limit: Deadline | None = None
 
     def stop(self) -> None:
@@ -90,7 +95,8 @@ class Queries:
             self._selection_limit.expire()
 
     async def describe_query(self, visible: Visible, text: str, parameters: Sequence[str | None]) -> pa.Schema:
-        query = Query(self._state.node.home, visible, text, 0, parameters, self._state.dialect)
+        inputs = QueryInputs(parameters, self._state.dialect)
+        query = Query(self._state.node.home, visible, text, 0, inputs)
         try:
             async with asyncio.timeout(self._state.timeout_s):
                 return await self._describe(query)
@@ -101,81 +107,75 @@ class Queries:
                 local := await self._state.sequences.sequences_as_tables(identifiers_in_text(text))
             ):
                 raise
-            query.local = local
-            return await self._describe(query)
+            return await self._describe(Query(self._state.node.home, visible, text, 0, inputs._replace(local=local)))
 
     async def _describe(self, query: Query) -> pa.Schema:
         with self._state.sequences.dry_run():
             return await self._run_query(query, query.describe)
 
-    async def select_by_plan(
+    async def select_compiled(
         self, statement: postgres.Statement, parameters: Sequence[str | None], locker: RowLocker | None = None
-    ) -> pa.Table | None:
-        """The rows of a query by index. None for other statements, and after errors, which `query_rows` handles."""
-        state, self._unindexed = self._state, ""
+    ) -> pa.Table | Setbacks:
+        """The rows of a query that needs no duckdb, or else what `query_rows` should know."""
+        state = self._state
         sources, names = queried_tables(statement)
-        if not sources or (not locker and "lockingClause" in statement.fields):
-            return None
+        if not sources or not state.uses_indexes or (locker and "lockingClause" not in statement.fields):
+            return NO_SETBACKS
+        if state.explanation and state.explanation.needs_duckdb:
+            return Setbacks("the options of EXPLAIN ask for its plan")
         bound = state.bind_plan(statement, parameters)
-        frame, found = bound.frame, None
+        frame, result = bound.frame, None
         try:
             with self._limit_selection():
                 visible, known = await state.visible_tables(names), bound.plan.query
-                selection: PlannedSelect = (
-                    known[1] if known and known[0] is visible else await self._plan(statement, sources, bound, visible)
-                )
-                if not (locker or state.transaction.is_isolated or state.transaction.has_written):
-                    found = await direct_query(selection).run(self._keys, state.node.fences, frame)
-                if found is None and not locker:
-                    (matching,) = await state.query_runner(frame).read([selection.lookup(frame)])
-                    found, _ = selection.result(frame, matching)
-            if locker and (found := await self._select_locked(statement, selection, frame, locker)) is None:
-                return None
-        except UnsupportedByPlan as why:
-            self._unindexed = statement.text if isinstance(why, NeedsSnapshot) else ""
-            return None
+                plan = known[1] if known and known[0] is visible else await self._compile(statement, bound, visible)
+                assert plan.selection is not None
+                if not (locker or state.transaction.is_isolated or state.transaction.has_written or state.explanation):
+                    result = await direct_query(plan.selection).run(self._keys, state.node.fences, frame)
+            if result is None:
+                reader = state.plan_reader(frame)
+                result = await self._read_selection(statement, plan.selection, reader, locker)
+                state.note_plan(plan, reader.searches)
+        except (UnsupportedByPlan, RowsChanged) as error:
+            return NO_SETBACKS.after(error, was_compiled=True)
         # A block may have claimed a table, and stored uncommitted rows.
-        return found if await state.visible_tables(names) == visible else None
+        return result if await state.visible_tables(names) == visible else NO_SETBACKS
 
-    async def _select_locked(
-        self, statement: postgres.Statement, selection: PlannedSelect, frame: EvaluationInputs, locker: RowLocker
-    ) -> pa.Table | None:
-        """Returns None if the rows could not be locked as they were read. Raises UnsupportedByPlan."""
-        lookup, table, runner = selection.lookup(frame), selection.tables[0], self._state.query_runner(frame)
-        if (strength := skipping_strength(statement)) and table.is_owned:
+    async def _read_selection(
+        self, statement: postgres.Statement, selection: PlannedSelect, reader: PlanReader, locker: RowLocker | None
+    ) -> pa.Table:
+        """Raises RowsChanged if the rows could not be locked as they were read, and UnsupportedByPlan."""
+        frame = reader.frame
+        lookup, table = selection.lookup(frame), selection.tables[0]
+        if locker and (strength := skipping_strength(statement)):
             wanted = ROWS_MAX if lookup.wanted is None else lookup.wanted
-            claimed = await locker.claim_rows(table, strength, wanted, partial(self._first_rows, selection, frame))
+            claimed = await locker.claim_rows(table, strength, wanted, partial(self._first_rows, selection, reader))
             return selection.result(frame, claimed)[0]
-        name, locks = table.name.lower(), True
-        if isinstance(search := lookup.searches[0], IndexSearch) and search.names_rows:
+        name = table.name.lower()
+        if locker and isinstance(search := lookup.searches[0], IndexSearch) and search.names_rows:
             with self._limit_selection(TIMED_OUT if self._state.timeout_ms else UNREACHABLE):
-                locks = not await locker.can_read_unlocked(statement, name, search.index_entry_keys(frame))
+                if await locker.can_read_unlocked(statement, name, search.index_entry_keys(frame)):
+                    locker = None
         with self._limit_selection():
-            (matching,) = await runner.read([lookup], locks)
-        found, rows = selection.result(frame, matching)
-        if locks and not await locker.lock_read_rows(statement, name, [key for key, _ in rows], runner.marks):
-            return None
-        return found
+            (matching,) = await reader.read([lookup], locker is not None)
+            result, rows = selection.result(frame, matching)
+        if locker and not await locker.lock_read_rows(statement, name, [key for key, _ in rows], reader.marks):
+            raise RowsChanged
+        return result
 
     def _limit_selection(self, late: tuple[str, ...] = TIMED_OUT) -> SelectionLimit:
         self._selection_limit = SelectionLimit(self._state, late)
         return self._selection_limit
 
-    async def _first_rows(self, selection: PlannedSelect, frame: EvaluationInputs, count: int) -> list[Row]:
+    async def _first_rows(self, selection: PlannedSelect, reader: PlanReader, count: int) -> list[Row]:
         with self._limit_selection():
-            (rows,) = await self._state.query_runner(frame).read([selection.lookup(frame)._replace(wanted=count)])
-        return selection.sorted_rows(frame, rows)[:count]
+            (rows,) = await reader.read([selection.lookup(reader.frame)._replace(wanted=count)])
+        return selection.sorted_rows(reader.frame, rows)[:count]
 
-    async def _plan(
-        self, statement: postgres.Statement, sources: list[Source], bound: BoundPlan, visible: Visible
-    ) -> PlannedSelect:
-        known = {one.name.lower(): one for one in visible.tables if one.is_kept_in_memory}
-        if len(tables := [known[one.name] for one in sources if one.name in known]) < len(sources):
-            raise UnsupportedByPlan
-        build = partial(plan_select, statement.fields, sources, tables, bound.frame)
-        selection = bound.compiled_query(tables, ("SELECT", *visible.adding), build)
-        if selection.tables != tables:
-            raise UnsupportedByPlan
+    async def _compile(self, statement: postgres.Statement, bound: BoundPlan, visible: Visible) -> StatementPlan:
+        plan = plan_compiled_select(statement, bound, visible)
+        selection = plan.selection
+        assert selection is not None
         if selection.schema is None and selection.lookup(bound.frame).searches:
             # It does not depend on WHERE, which may have thousands of values.
             ends = (
@@ -187,30 +187,28 @@ class Queries:
             selection.schema = await self.describe_query(
                 visible, statement.text_between_tokens(0, end), bound.frame.parameters
             )
-        if selection.schema is not None:
-            bound.plan.query = visible, selection
-        return selection
+        bound.plan.query = visible, plan
+        return plan
 
-    async def run_read_statement(self, text: str, parameters: Sequence[str | None], begun: float) -> pa.Table:
-        """The rows of a client's query. With FOR UPDATE it is a step of the transaction, like a write."""
-        plain, locks = split_locking_clauses(text)
-        step = StatementStep(locks=locks if self._state.mode is CommitMode.DEFERRED else LockMode.NONE)
-        scope = QueryScope(step if step.locks or self._state.transaction.is_isolated else None)
-        found = await self.query_rows(plain, parameters, scope, begun)
-        if self._state.mode is CommitMode.DEFERRED:
-            self._state.transaction.add_step(step)
-        return found
-
-    async def plan_without_running(self, text: str, parameters: Sequence[str | None], begun: float) -> pa.Table:
-        """EXPLAIN or DESCRIBE. It locks no rows, draws from no sequence, and is no read of an isolated transaction."""
-        transaction = self._state.transaction
-        isolation = transaction.isolation
-        transaction.isolation = Isolation.READ_COMMITTED
-        try:
-            with self._state.sequences.dry_run():
-                return await self.query_rows(split_locking_clauses(text)[0], parameters, QueryScope(), begun)
-        finally:
-            transaction.isolation = isolation
+    async def run_read_statement(
+        self, statement: postgres.Statement, parameters: Sequence[str | None], may_compile: bool, locks: bool = True
+    ) -> pa.Table:
+        """The rows of a client's query. With `locks`, a remaining FOR UPDATE makes it a step of the transaction."""
+        state = self._state
+        begun = asyncio.get_running_loop().time()
+        outcome = await self.select_compiled(statement, parameters) if may_compile else NO_SETBACKS
+        if not isinstance(outcome, Setbacks):
+            return outcome
+        text, lock_mode = split_locking_clauses(statement.text)
+        is_step = locks and state.mode is CommitMode.DEFERRED
+        step = StatementStep(locks=lock_mode if is_step else LockMode.NONE)
+        scope = QueryScope(step if step.locks or state.transaction.is_isolated else None)
+        if state.explanation:
+            text = f"{state.explanation.prefix} {text}"
+        result = await self.query_rows(text, parameters, scope, begun, outcome)
+        if is_step:
+            state.transaction.add_step(step)
+        return result
 
     def select_with_timeout(self, parameters: Sequence[str | None]) -> Select:
         def working_time() -> float:
@@ -229,10 +227,15 @@ class Queries:
         return select
 
     async def query_rows(
-        self, text: str, parameters: Sequence[str | None], scope: QueryScope, begun: float | None = None
+        self,
+        text: str,
+        parameters: Sequence[str | None],
+        scope: QueryScope,
+        begun: float | None = None,
+        setbacks: Setbacks = NO_SETBACKS,
     ) -> pa.Table:
-        """Runs a query in duckdb, and retries after transient errors such as a change of leader."""
-        begun, uses_indexes, reads_store = asyncio.get_running_loop().time() if begun is None else begun, True, False
+        """Runs a query in duckdb. Plans it again after setbacks, and after transient errors such as a new leader."""
+        begun = asyncio.get_running_loop().time() if begun is None else begun
         limit = TimeLimit(begun, self._state.timeout_s, counts_waits=bool(self._state.timeout_ms))
         dialect = Dialect(True, self._state.dialect.zone) if scope.is_definition else self._state.dialect
         names = (identifiers_in_text(text) - {scope.without.lower()}) | (
@@ -242,32 +245,33 @@ class Queries:
             scope = scope._replace(local={**common, **scope.local})
         views = {name: view for name, view in self.views.items() if name in names}
         names |= {view.table for view in views.values()}
+        inputs = QueryInputs(
+            parameters, dialect, self._state.now, scope.local, views, scope.target, not scope.is_definition
+        )
         while True:
             try:
                 async with limit.enforce():
                     visible = await self._state.visible_tables(names)
-                    query = Query(self._state.node.home, visible, text, int(limit.left_s * 1000), parameters, dialect)
-                    query.take, query.now, query.views = self._state.take, self._state.now, views
-                    query.target, query.is_strict, query.local = scope.target, not scope.is_definition, scope.local
+                    query = Query(self._state.node.home, visible, text, int(limit.left_s * 1000), inputs)
                     if scope.target is not None and scope.target not in query.tables():
                         raise TableRedefined(scope.target)
-                    with suppress(UnsupportedByPlan):
-                        if reads_store or (uses_indexes and text != self._unindexed):
-                            scans = await find_rows(self._state, query, text, parameters, scope)
-                            if await self._state.visible_tables(names) != visible:
-                                continue  # a block may have claimed a table, and stored uncommitted rows
-                            return with_index_scans(await self._run_query(query, query.run), scans)
-                    if uses_indexes or reads_store:
-                        query.reads_store = reads_store
-                        query.indexes = IndexReader(KeyClient(self._state.node.connections), self._state.node.fences)
-                    return await self._run_in_scope(scope, query, visible.level, limit)
+                    plan, reader = self._plan_query(query, scope, setbacks)
+                    guards_snapshot = setbacks.conflicts > 0 and visible.level >= levels.SQL_PREFIX_MARKS
+                    found = await reader.fetch(plan, bool(scope.step and scope.step.locks), guards_snapshot)
+                    if found and await self._state.visible_tables(names) != visible:
+                        continue  # a block may have claimed a table, and stored uncommitted rows
+                    guard = partial(self._take_snapshot, plan, reader, scope.step, visible.level, limit)
+                    overlays = self._state.transaction.uncommitted_overlays([read.table for read in plan.snapshot])
+                    rows = QueryRows(plan.snapshot, overlays, found, guard)
+                    return await self._run_plan(query, plan, reader, rows, scope.step)
             except TimeoutError:
                 raise SqlError(*TIMED_OUT) from None
-            except EntriesChanged:
-                uses_indexes = False
+            except (UnsupportedByPlan, RowsChanged) as error:
+                setbacks = setbacks.after(error)
             except SqlError as error:
-                if isinstance(error, NotInMemory) and not reads_store:
-                    reads_store = True
+                if isinstance(error, NotInMemory) and setbacks.conflicts and not limit.has_used(RETRY_SHARE):
+                    setbacks = setbacks._replace(conflicts=0)  # the indexes may yet find a quiet moment
+                    self._loading_s += limit.note_progress(error.message)
                     continue
                 if isinstance(error, NotInMemory) and any(one.is_owned for one in visible.tables):
                     self._loading_s += limit.note_progress(error.message)  # it counts the vShards that are left
@@ -285,34 +289,66 @@ class Queries:
                     raise
                 await asyncio.sleep(MOVED_S)
 
-    async def _run_in_scope(self, scope: QueryScope, query: Query, level: int, limit: TimeLimit) -> pa.Table:
-        transaction, tables = self._state.transaction, query.tables()
-        query.overlays, query.keys = transaction.uncommitted_overlays(tables), scope.keys
+    def _plan_query(self, query: Query, scope: QueryScope, setbacks: Setbacks) -> tuple[StatementPlan, PlanReader]:
+        tables = query.tables_by_name()
+        is_planned = tables and not (scope.is_definition or scope.keys)
+        statement = postgres.parse(split_explain(query.text)[1] if is_planned else "")
+        bound = self._state.bind_plan(statement, query.inputs.parameters)
+        if is_planned:
+            listed = {name: view.keys for name, view in self.views.items() if name in tables and view.keys is not None}
+            plan = plan_query(statement, bound, tables, listed, setbacks)
+        else:
+            reason = "the rows of a write depend on it"
+            reads = [TableRead(table, scope.keys.get(table.number), reason) for table in query.tables()]
+            plan = StatementPlan(snapshot=reads, reason=setbacks.reason)
+        return plan, self._state.plan_reader(bound.frame)
 
-        async def take_query_snapshot(
-            reads: list[TableRead], hold: Callable[[], Awaitable[SnapshotSizes]]
-        ) -> SnapshotSizes:
-            hold = partial(limit.exclude, hold)  # it waits for the transactions that are under way
-            held = await (hold() if scope.step is None else transaction.snapshot(scope.step, level, reads, hold))
-            for table in tables:  # a DDL transaction may have stored uncommitted rows
-                if (
-                    table.is_owned
-                    and table.is_kept_in_memory
-                    and self._state.node.versions.get(table.number) != table.version
-                ):
-                    raise TableRedefined(table)
+    async def _take_snapshot(
+        self,
+        plan: StatementPlan,
+        reader: PlanReader,
+        step: StatementStep | None,
+        level: int,
+        limit: TimeLimit,
+        hold: Hold,
+    ) -> SnapshotSizes:
+        async def hold_and_verify() -> SnapshotSizes:
+            held = await limit.exclude(hold)  # it waits for the transactions that are under way
+            await reader.verify_after_snapshot()
             return held
 
-        query.guard = take_query_snapshot
-        found = await self._run_query(query, query.run)
-        if transaction.is_isolated and not all(table.is_kept_in_memory for table in tables):
-            await transaction.verify_reads()
-        return found
+        transaction = self._state.transaction
+        held = await (
+            transaction.snapshot(step, level, [*plan.snapshot], hold_and_verify) if step else hold_and_verify()
+        )
+        self._state.check_definitions_held(read.table for read in plan.snapshot)
+        if transaction.is_isolated and reader.reads:
+            await reader.add_to_transaction(verifies=step is None)
+        return held
+
+    async def _run_plan(
+        self, query: Query, plan: StatementPlan, reader: PlanReader, rows: QueryRows, step: StatementStep | None
+    ) -> pa.Table:
+        state = self._state
+        try:
+            result = await self._run_query(query, partial(query.run, rows, None if state.explanation else state.take))
+        except NotInMemory:
+            state.note_plan(plan, reader.searches)
+            raise
+        if state.explanation and split_explain(query.text)[0]:
+            state.explanation.rows[:0] = zip(*result.to_pydict().values(), strict=True)
+        state.note_plan(plan, reader.searches)
+        if step and step.locks:
+            step.locked |= reader.marks
+            state.transaction.rely_on_definitions(table for table, _, _ in reader.reads)
+        if state.transaction.is_isolated and not all(read.table.is_kept_in_memory for read in plan.snapshot):
+            await state.transaction.verify_reads()
+        return result
 
     async def _run_query(self, query: Query, work: Callable[[], T]) -> T:
         self._state.check_cancelled()
         self._query, caller = query, SequenceCallBridge(self._state.sequences.call, self._state.timeout_s)
-        threads = THREADS if query.take is None else STREAM_THREADS
+        threads = THREADS if self._state.take is None else STREAM_THREADS
         try:
             return await asyncio.get_running_loop().run_in_executor(threads, caller.run, work)
         except asyncio.CancelledError:

@@ -19,13 +19,15 @@ from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, owned_ddl, postgres
-from workers.engines.sql.parse.duckdb_text import is_only_planned
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
 from workers.engines.sql.parse.with_writes import write_verb
+from workers.engines.sql.plan.selects import queried_tables
+from workers.engines.sql.plan.statements import Setbacks
 from workers.engines.sql.plan.subqueries import locking_subquery
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
+from workers.engines.sql.session import explain
 from workers.engines.sql.session.definitions import Definitions
 from workers.engines.sql.session.known_settings import NEUTRAL_VALUES, WITHOUT_EFFECT, is_neutral
 from workers.engines.sql.session.large_writes import LargeWrites
@@ -38,7 +40,7 @@ from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.values.result_types import DEFINITION
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
-from workers.engines.sql.wire import Denied
+from workers.engines.sql.wire import Denied, Way
 from workers.engines.sql.write.constraints import validate_set_constraints
 from workers.engines.sql.write.writes import QueryScope
 from workers.sidecar.link import Refused
@@ -48,6 +50,7 @@ TRANSACTIONS = {  # command tags; the caller tracks the transaction and sets the
     "ABORT": "ROLLBACK", "SAVEPOINT": "SAVEPOINT", "RELEASE": "RELEASE", "DISCARD": "DISCARD ALL",
 }  # fmt: skip
 READS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(", "DESCRIBE", "EXPLAIN", "SUMMARIZE")
+COUNTED = {*READS, *WRITES} - {"DESCRIBE", "EXPLAIN"}
 DEFINING = ("CREATE", "DROP", "ALTER", "REINDEX", "COMMENT", "DO")
 CHANGING = (*WRITES, *DEFINING, "TRUNCATE")
 UNKNOWN_NAME = ("42703", "42P01", "42704")
@@ -74,14 +77,18 @@ class Session(SessionState):
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
         """Runs one statement, with values for $1, $2 and so on. Raises SqlError."""
         steps = len(self.transaction.steps)
-        answer = await self._run_as_statement(partial(self._dispatch_with_cut_names, postgres.parse(text), parameters))
+        statement = postgres.parse(text)
+        self.way = Way.COMPILED
+        answer = await self._run_as_statement(partial(self._dispatch_with_cut_names, statement, parameters))
+        if statement.verb in COUNTED:
+            self.node.statement_counts[self.way] += 1
         return replace(answer, deferred=added) if (added := len(self.transaction.steps) - steps) else answer
 
     async def wait_while_paused(self, text: str, holds_reads: bool = True) -> None:
         """Returns when CLIENT PAUSE lets the statement begin. The node's deadline does not apply. Raises SqlError."""
         if self.node.pause_mode() == PAUSE_NONE:
             return
-        statement = postgres.parse(text)
+        statement = postgres.parse(explain.executed_text(text))
         self.cancelled, writes = False, (write_verb(statement) or statement.verb) in CHANGING
         holding = (PAUSE_WRITES, PAUSE_ALL) if writes else (PAUSE_ALL,) if holds_reads else ()
         try:
@@ -128,8 +135,8 @@ class Session(SessionState):
     async def _dispatch_statement(
         self, statement: postgres.Statement, parameters: Sequence[str | None], is_locked: bool = False
     ) -> StatementResult:
-        begun = asyncio.get_running_loop().time()
-        if not is_locked and (found := await self._queries.select_by_plan(statement, parameters)) is not None:
+        if queried_tables(statement)[0] and not has_locking_clause(statement):
+            found = await self._queries.run_read_statement(statement, parameters, not is_locked)
             return StatementResult(f"SELECT {found.num_rows}", found)
         text, word = statement.text, statement.verb
         if accepted := owned_ddl.parse_without_effect(statement):
@@ -152,8 +159,13 @@ class Session(SessionState):
                 lambda part: self._dispatch_statement(part, parameters, not has_locking_clause(part)),
             )
             return await runner.run(statement, self._writes)
-        if is_only_planned(statement):
-            found = await self._queries.plan_without_running(text, parameters, begun)
+        if word == "EXPLAIN":
+            execute = partial(self._dispatch_statement, parameters=parameters)
+            found = await explain.Explain(self, self._queries, self._writes, parameters).run(statement, execute)
+            return StatementResult(f"SELECT {found.num_rows}", found)
+        if word == "DESCRIBE":
+            with self.transaction.unrecorded_reads(), self.sequences.dry_run():
+                found = await self._queries.run_read_statement(statement, parameters, may_compile=False, locks=False)
             return StatementResult(f"SELECT {found.num_rows}", found)
         if word in (*WRITES, *READS) and not is_locked and has_locking_clause(statement):
             return await self._with_row_locks(statement, parameters)
@@ -172,7 +184,7 @@ class Session(SessionState):
             found = await self._run_show_statement(statement)
             return StatementResult(f"SELECT {found.num_rows}", found)
         if word in READS:
-            found = await self._queries.run_read_statement(text, parameters, begun)
+            found = await self._queries.run_read_statement(statement, parameters, may_compile=False)
             return StatementResult(f"SELECT {found.num_rows}", found)
         if word:
             raise SqlError("0A000", f"{word[:64]} is not supported")
@@ -183,6 +195,8 @@ class Session(SessionState):
         statement = postgres.parse(text := dml.returning_query(text) or text)
         if statement.verb == "CHECK":
             return RESULT
+        if statement.verb == "EXPLAIN":
+            return explain.COLUMNS
         if statement.verb == "SHOW":
             return (await self._run_show_statement(statement)).schema
         if statement.verb not in READS or write_verb(statement):
@@ -247,7 +261,7 @@ class Session(SessionState):
         """Runs a statement that has locking clauses."""
         self.check_writable()
         mode = self.mode
-        take, text, plan = self.take, statement.text, partial(self._queries.select_by_plan, statement, parameters)
+        take, text, plan = self.take, statement.text, partial(self._queries.select_compiled, statement, parameters)
 
         async def select(query: str, views: Views) -> pa.Table:
             self._queries.views, self.take = views, None
@@ -258,12 +272,13 @@ class Session(SessionState):
         async def attempt() -> StatementResult:
             locker = RowLocker(self.transaction, self.locks, select, self.require_table_access)
             locker.commits_at_once = at_once
-            if not self.transaction.is_isolated and (found := await plan(locker)) is not None:
+            if not self.transaction.is_isolated and not isinstance(found := await plan(locker), Setbacks):
                 return StatementResult(f"SELECT {found.num_rows}", found)
             if not self.transaction.is_isolated and (inner := locking_subquery(text)):
                 locker.commits_at_once = False
                 with suppress(UnsupportedByPlan):
-                    if (found := await self._queries.select_by_plan(inner.query, parameters, locker)) is not None:
+                    found = await self._queries.select_compiled(inner.query, parameters, locker)
+                    if not isinstance(found, Setbacks):
                         return await self._dispatch_statement(
                             postgres.parse(inner.with_result(found)), parameters, True
                         )

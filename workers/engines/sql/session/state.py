@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import Enum, auto
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import pyarrow as pa
 from msgspec import structs
@@ -23,16 +23,18 @@ from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import WRITES
 from workers.engines.sql.plan.expressions import EvaluationInputs
 from workers.engines.sql.plan.plans import BoundPlan, PlanCache
+from workers.engines.sql.plan.searches import Search
+from workers.engines.sql.plan.statements import StatementPlan
 from workers.engines.sql.read.owned_reads import CachingRowReader
-from workers.engines.sql.read.selections import PlannedQueryRunner
+from workers.engines.sql.read.selections import PlanReader
 from workers.engines.sql.run.exchange import Take
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import SERIES, Table
-from workers.engines.sql.txn.fences import SchemaFenceCache
+from workers.engines.sql.txn.fences import SchemaFenceCache, TableRedefined
 from workers.engines.sql.txn.marks import KeyClient
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep, Transaction
-from workers.engines.sql.wire import DUCKDB, Denied, MayWrite, Visible
+from workers.engines.sql.wire import DUCKDB, Denied, MayWrite, Visible, Way
 from workers.engines.sql.write.constraints import check_foreign_keys
 from workers.engines.sql.write.sequence_calls import SequenceFunctions
 
@@ -66,6 +68,14 @@ class StatementResult:
     notice: str = ""  # says what was accepted without an effect
 
 
+class Explanation(NamedTuple):
+    """A running EXPLAIN."""
+
+    prefix: str  # makes duckdb explain the client's query; empty for a write
+    needs_duckdb: bool  # for the options in the prefix
+    rows: list[tuple[str, str]]
+
+
 class SessionBackend(SharedCatalog, Protocol):
     """What a session needs from its SQL process."""
 
@@ -74,6 +84,7 @@ class SessionBackend(SharedCatalog, Protocol):
     versions: dict[int, int]  # the versions of the tables whose rows it holds, by number
     fences: SchemaFenceCache
     plans: PlanCache
+    statement_counts: memoryview  # by Way
     watchdog: Watchdog
     timeout_ms: int  # the time limit of a statement; a client can only lower it
 
@@ -95,6 +106,9 @@ class SessionState:
         self.mode = CommitMode.AT_ONCE
         self.is_read_write = False  # the transaction may write, even while a query runs in CommitMode.READ_ONLY
         self.skips_foreign_keys = False  # session_replication_role = replica
+        self.uses_indexes = True  # enable_indexscan
+        self.way = Way.COMPILED  # the most costly one of the running statement
+        self.explanation: Explanation | None = None
         self.now = datetime.now(UTC)  # when the transaction began
         self.take: Take | None = None  # receives a cursor's rows as they are computed
         self.check_result: CheckResult | None = None  # validates the rows of RETURNING before the write is committed
@@ -122,11 +136,20 @@ class SessionState:
     def batch_runner(self) -> BatchRunner:
         return BatchRunner(self.node.connections, self.node.fences, self.check_cancelled, locks=self.locks)
 
-    def query_runner(self, frame: EvaluationInputs) -> PlannedQueryRunner:
-        return PlannedQueryRunner(self.transaction, self.node.fences, KeyClient(self.node.connections), frame)
+    def plan_reader(self, frame: EvaluationInputs) -> PlanReader:
+        return PlanReader(self.transaction, self.node.fences, KeyClient(self.node.connections), frame)
 
     def bind_plan(self, statement: Statement, parameters: Sequence[str | None]) -> BoundPlan:
-        return self.node.plans.bind(statement, parameters, self.dialect, self.now)
+        bound = self.node.plans.bind(statement, parameters, self.dialect, self.now)
+        bound.uses_indexes = self.uses_indexes
+        return bound
+
+    def note_plan(self, plan: StatementPlan, searches: Iterable[Search]) -> None:
+        """Records a plan that has run, for the metrics and EXPLAIN."""
+        if plan.reason:
+            self.way = max(self.way, Way.SCAN if plan.has_scan else Way.DUCKDB)
+        if self.explanation:
+            self.explanation.rows.extend(plan.describe(searches))
 
     async def visible_tables(self, names: frozenset[str] | None = None) -> Visible:
         """Returns the readable tables with these names. Outside UTC, the times of samples become timestamptz."""
@@ -148,6 +171,12 @@ class SessionState:
             ):
                 raise TableClaimedError(block)
         return visible
+
+    def check_definitions_held(self, tables: Iterable[Table]) -> None:
+        """Raises TableRedefined if a DDL transaction may have stored uncommitted rows before a snapshot."""
+        for table in tables:
+            if table.is_owned and table.is_kept_in_memory and self.node.versions.get(table.number) != table.version:
+                raise TableRedefined(table)
 
     async def has_new_table(self, names: frozenset[str], before: Visible) -> bool:
         """Whether the cluster has a table with one of these names that this node had not heard of."""

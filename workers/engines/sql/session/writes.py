@@ -14,6 +14,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.session_locks import DEADLOCK
 from workers.engines.sql.parse import bare_values, dml, duckdb_writes, postgres
 from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.plan.statements import StatementPlan
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session.queries import Queries
@@ -58,9 +59,26 @@ class Writes:
             )
             if self._state.check_result is not None and step.result is not None:
                 self._state.check_result(step.result)
+            self._note_compiled_insert(statement)
             return [step, *step.followers]
 
         return (await self.apply_write_steps(compute_write_steps))[0]
+
+    async def find_rows(self, given: postgres.Statement, parameters: Sequence[str | None], select: Select) -> None:
+        """Runs a write only until it has found its rows, for EXPLAIN."""
+        statement, _, source = dml.parse(given.text)
+
+        async def attempt() -> None:
+            table = await self._state.require_table_access(statement.table, required_verbs(statement))
+            writer = self._writer_for_table(table, self._state.bind_plan(source, parameters), select)
+            await writer.find_rows(statement, StatementStep(table))
+            self._note_compiled_insert(statement)
+
+        await self.retry_conflicts(attempt, False)
+
+    def _note_compiled_insert(self, statement: dml.Insert | dml.Update) -> None:
+        if self._state.explanation and isinstance(statement, dml.Insert) and not self._state.way:
+            self._state.note_plan(StatementPlan(), ())
 
     async def insert_copy_batch(self, name: str, columns: list[str], values: list[Texts]) -> None:
         async def compute_write_steps() -> list[StatementStep]:
@@ -76,11 +94,16 @@ class Writes:
         self._state.check_writable()
         return await self._state.require_table_access(name, verbs)
 
-    def _writer_for_table(self, table: Table, bound: BoundPlan) -> PrefixTableWriter | OwnedTableWriter:
-        transaction, select = self._state.transaction, self._queries.select_with_timeout(bound.frame.parameters)
+    def _writer_for_table(
+        self, table: Table, bound: BoundPlan, select: Select | None = None
+    ) -> PrefixTableWriter | OwnedTableWriter:
+        transaction, select = (
+            self._state.transaction,
+            select or self._queries.select_with_timeout(bound.frame.parameters),
+        )
         if table.is_owned:
             return self.statement_writer(table, transaction, select, bound)
-        return PrefixTableWriter(transaction, table, select, bound)
+        return PrefixTableWriter(transaction, table, select, bound, self._state.note_plan)
 
     def statement_writer(
         self, table: Table, transaction: Transaction, select: Select, bound: BoundPlan
@@ -89,7 +112,14 @@ class Writes:
             return self._state.batch_runner().scan_keys(prefix)
 
         writer = OwnedTableWriter(
-            transaction, self._state.node.fences, table, select, bound, scan, self._state.references_to_enforce
+            transaction,
+            self._state.node.fences,
+            table,
+            select,
+            bound,
+            scan,
+            self._state.references_to_enforce,
+            self._state.note_plan,
         )
         writer.children = self._child_table_writer
         return writer

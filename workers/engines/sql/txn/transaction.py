@@ -13,8 +13,8 @@ The ranges that it has read of ordered indexes (ranges.py) are compared in the s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, NamedTuple
@@ -33,7 +33,8 @@ from workers.engines.sql.locks.session_locks import (
 )
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.locking import LockMode
-from workers.engines.sql.run.execute import TableRead, UncommittedRows
+from workers.engines.sql.plan.statements import TableRead
+from workers.engines.sql.run.execute import UncommittedRows
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.schema.owned_keys import fences_prefix, index_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
@@ -230,6 +231,17 @@ class Transaction:
 
     # ---- reads ----
 
+    @contextmanager
+    def unrecorded_reads(self) -> Iterator[None]:
+        """The transaction does not depend on what is read meanwhile."""
+        before = self.isolation, {**self._renewal.definitions}
+        self.isolation = Isolation.READ_COMMITTED
+        try:
+            yield
+        finally:
+            self.isolation, self._renewal.definitions = before
+            self.keys.release()
+
     async def watch_and_read(
         self, step: StatementStep, keys: Iterable[str], reads: Sequence[Command] = ()
     ) -> list[Any]:
@@ -274,7 +286,6 @@ class Transaction:
             reads = [
                 one for one in reads if one.table == step.table and one.keys is not None and not one.table.is_owned
             ]
-        self.rely_on_definitions(one.table for one in reads if one.entries)
         unmarked = level < levels.SQL_PREFIX_MARKS and any(one.keys is None for one in reads)
         too_old = self.is_isolated and level < levels.SQL_PAUSES
         if too_old or (unmarked and step.locks) or (verifies and (unmarked or self._read_unmarked)):
@@ -737,4 +748,4 @@ def _names_to_watch(read: TableRead) -> Iterable[bytes]:
     right to them."""
     if read.keys is None:
         return watch_names_for_prefix(read.table.prefix)
-    return (key.encode() for key in (*filter(read.table.may_contain_key, read.keys), *read.entries))
+    return (key.encode() for key in filter(read.table.may_contain_key, read.keys))

@@ -32,7 +32,8 @@ from workers.engines.sql.plan.by_index import (
 from workers.engines.sql.plan.expressions import Compiler, Compute
 from workers.engines.sql.plan.index_keys import implies_condition, key_builder
 from workers.engines.sql.plan.plans import BoundPlan
-from workers.engines.sql.plan.searches import Clause, RangeSearch, plan_searches
+from workers.engines.sql.plan.searches import RangeSearch
+from workers.engines.sql.plan.statements import StatementPlan, plan_compiled_update
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.run.execute import TARGET
 from workers.engines.sql.schema.sequences import ColumnSequence
@@ -53,6 +54,7 @@ from workers.engines.sql.write import constraints, per_row
 from workers.engines.sql.write.constraints import RowChange, deletions
 from workers.engines.sql.write.referential_actions import Children, run_actions
 from workers.engines.sql.write.writes import (
+    NotePlan,
     QueryScope,
     Select,
     column_positions,
@@ -88,7 +90,9 @@ class OwnedTableWriter:
         bound: BoundPlan,
         scan: Callable[[str], AsyncIterator[list[bytes]]],
         references_to_enforce: Callable[[list[ForeignKeyChange]], Awaitable[list[ForeignKeyChange]]],
+        note_plan: NotePlan,
     ) -> None:
+        self._note_plan = note_plan
         self._references_to_enforce = references_to_enforce
         self.table, self._transaction, self._fences, self._select = table, transaction, fences, select
         self.children: Children | None = None  # provides writers for cascades; None makes all foreign keys NO ACTION
@@ -219,6 +223,12 @@ class OwnedTableWriter:
         query = f"SELECT ({column.default}) FROM range({count})"
         found = await self._select(query, QueryScope(is_definition=True))
         return assignment.round_plain_numerics(storing.column_values_as_text(found.column(0)), column)
+
+    async def find_rows(self, write: Insert | Update, step: StatementStep) -> None:
+        """Does the reads with which the write begins."""
+        await (
+            self.rows_to_insert(write, step) if isinstance(write, Insert) else self._match(self._reader(step), write)
+        )
 
     # ---- INSERT ----
 
@@ -391,7 +401,10 @@ class OwnedTableWriter:
             await reader.check_stale_reads()
             raise SqlError("XX002", f'index "{arbiters[0].name}" does not match its table', "run REINDEX TABLE")
         with suppress(UnsupportedByPlan):
-            changed, values = self._compile_set_clause(update, True).apply(self._bound.frame, old, proposed)
+            self._column_positions(update.assignments)
+            build = partial(CompiledSetClause, update, True)
+            assignments = self._bound.compiled_clause(self.table, "SET", build, update.alias, is_upsert=True)
+            changed, values = assignments.apply(self._bound.frame, old, proposed)
             return await self._apply_assignments(update, changed, values)
         alias, key = quote_identifier(update.alias), quote_identifier(ROW_KEY)
         picked = ", ".join(f"({one})" for one in update.assignments.values())
@@ -409,12 +422,7 @@ class OwnedTableWriter:
         if update.sources and _has_bare_star(update.returning):
             raise SqlError("0A000", "RETURNING cannot give the columns of other tables", f"write {update.alias}.*")
         reader = self._reader(step)
-        for place, value in zip(self._column_positions(update.assignments), update.assignments.values(), strict=True):
-            assignment.check_constant_assignable(value.node, self.table.columns[place])
-        try:
-            old, values = await self._match_by_index(reader, update)
-        except UnsupportedByPlan:
-            old, values = await self._match_by_query(reader, update)
+        old, values = await self._match(reader, update)
         await self._finish_statement(
             reader, await self._apply_assignments(update, old, values), update.alias, update.returning
         )
@@ -434,22 +442,21 @@ class OwnedTableWriter:
     async def delete_keys(self, reader: CachingRowReader, keys: list[str]) -> None:
         await self._finish_statement(reader, deletions(await reader.existing_rows(keys)), "", ABSENT)
 
-    def _compile_set_clause(self, update: Update, is_upsert: bool) -> CompiledSetClause:
-        """Returns the compiled SET clause. Raises UnsupportedByPlan."""
-        self._column_positions(update.assignments)
-        return self._bound.compiled_clause(
-            self.table, "SET", partial(CompiledSetClause, update, is_upsert), update.alias, is_upsert
-        )
+    async def _match(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
+        """The matching rows, and their assigned values by column."""
+        for place, value in zip(self._column_positions(update.assignments), update.assignments.values(), strict=True):
+            assignment.check_constant_assignable(value.node, self.table.columns[place])
+        if not reader.step.locks:
+            with suppress(UnsupportedByPlan):
+                return await self._match_by_plan(reader, plan_compiled_update(update, self._bound, self.table))
+        return await self._match_by_query(reader, update)
 
-    async def _match_by_index(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
-        """The matching rows, and their assigned values by column. Raises UnsupportedByPlan."""
-        if update.sources or reader.step.locks:
-            raise UnsupportedByPlan
-        searches = self._bound.compiled_clause(
-            self.table, "WHERE", lambda compiler: plan_searches(Clause.of(update.where.node, compiler)), update.alias
-        )
-        assignments, frame = self._compile_set_clause(update, False), self._bound.frame
-        for search in searches:
+    async def _match_by_plan(
+        self, reader: CachingRowReader, plan: StatementPlan
+    ) -> tuple[dict[str, Texts], list[Texts]]:
+        assert plan.assignments is not None
+        frame = self._bound.frame
+        for search in plan.uses[0].finder.searches(None):
             try:
                 if isinstance(search, RangeSearch):
                     rows = await reader.rows_in_ranges(search, search.ranges(frame))
@@ -457,7 +464,9 @@ class OwnedTableWriter:
                     rows = await reader.rows_by_index(search, search.index_entry_keys(frame))
             except UnsupportedByPlan:
                 continue
-            return assignments.apply(frame, search.filter_rows(frame, rows), {})
+            matches = plan.assignments.apply(frame, search.filter_rows(frame, rows), {})
+            self._note_plan(plan, [search])
+            return matches
         raise UnsupportedByPlan
 
     async def _stored_row_batches(self) -> AsyncIterator[dict[str, Texts]]:

@@ -23,7 +23,8 @@ from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identif
 from workers.engines.sql.plan.by_index import CompiledSetClause, inserted_values
 from workers.engines.sql.plan.expressions import KEY_COLUMN
 from workers.engines.sql.plan.plans import BoundPlan
-from workers.engines.sql.plan.searches import Clause, IndexSearch
+from workers.engines.sql.plan.searches import IndexSearch, Search
+from workers.engines.sql.plan.statements import StatementPlan, plan_compiled_update
 from workers.engines.sql.read import prefix_rows
 from workers.engines.sql.schema.table import INTEGERS, KEY, Column, Command, Table
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
@@ -51,13 +52,17 @@ class QueryScope(NamedTuple):
 
 Matching = tuple[list[str], list[Texts]]  # keys; their rows' other needed columns, and then the assigned values
 Rows = dict[str, Texts | None]  # rows by key; None if the key is not a row
+NotePlan = Callable[[StatementPlan, list[Search]], None]
 Select = Callable[[str, QueryScope], Awaitable[pa.Table]]
 
 
 class PrefixTableWriter:
     """Computes the step of one statement. It may be asked again after a conflict. Methods raise SqlError."""
 
-    def __init__(self, transaction: Transaction, table: Table, select: Select, bound: BoundPlan) -> None:
+    def __init__(
+        self, transaction: Transaction, table: Table, select: Select, bound: BoundPlan, note_plan: NotePlan
+    ) -> None:
+        self._note_plan = note_plan
         self.table, self._transaction, self._select = table, transaction, select
         self._dialect, self._bound = bound.dialect, bound
         self._names = [name.lower() for name, _ in table.column_names_and_types]
@@ -77,6 +82,10 @@ class PrefixTableWriter:
 
     def _scope_for_keys(self, keys: list[str], step: StatementStep | None, local: Mapping[str, pa.Table]) -> QueryScope:
         return QueryScope(step, local, {self.table.number: keys})
+
+    async def find_rows(self, write: Insert | Update, step: StatementStep) -> None:
+        """Does the reads with which the write begins."""
+        await (self._inserted_values(write, step) if isinstance(write, Insert) else self._match(write, step))
 
     # ---- INSERT ----
 
@@ -213,8 +222,11 @@ class PrefixTableWriter:
 
     async def update(self, update: Update, step: StatementStep) -> None:
         _refuse_returning(update)
+        await self._change_rows(update, await self._match(update, step), step)
+
+    async def _match(self, update: Update, step: StatementStep) -> Matching:
         matching = await self._matching_by_key(update, {}, {}, step)
-        await self._change_rows(update, matching or await self._match_by_query(update, QueryScope(step), step), step)
+        return matching or await self._match_by_query(update, QueryScope(step), step)
 
     def _assigned_column_positions(self, update: Update) -> list[int]:
         places = self._column_positions(list(update.assignments))
@@ -232,21 +244,23 @@ class PrefixTableWriter:
         if transaction.is_isolated or step.locks or update.sources:
             return None
         with suppress(UnsupportedByPlan):
-            part, frame, is_upsert = self._bound.compiled_clause, self._bound.frame, bool(excluded)
-            search = (
-                None
-                if is_upsert
-                else part(table, "WHERE", lambda one: IndexSearch(Clause.of(update.where.node, one)), update.alias)
-            )
-            assignments = part(table, "SET", partial(CompiledSetClause, update, is_upsert), update.alias, is_upsert)
+            frame, search = self._bound.frame, None
+            if excluded:
+                build = partial(CompiledSetClause, update, True)
+                plan = StatementPlan(assignments=self._bound.compiled_clause(table, "SET", build, update.alias, True))
+            else:
+                plan = plan_compiled_update(update, self._bound, table)
+                search = cast(IndexSearch, plan.uses[0].finder.searches(None)[0])
+            assert plan.assignments is not None
             keys = search.index_entry_keys(frame) if search else [*excluded]
             pending = transaction.uncommitted_rows(table)
             unread = [key for key in keys if key not in pending and key not in read]
             replies = await transaction.watch_and_read(step, unread, prefix_rows.build_read_commands(table, unread))
             read = read | prefix_rows.rows_from_replies(table, unread, replies)
             rows = {key: row for key in keys if (row := pending[key] if key in pending else read[key]) is not None}
-            rows, new = assignments.apply(frame, search.filter_rows(frame, rows) if search else rows, excluded)
+            rows, new = plan.assignments.apply(frame, search.filter_rows(frame, rows) if search else rows, excluded)
             old = [[row[at] for row in rows.values()] for at in range(len(table.columns))]
+            self._note_plan(plan, [search] if search else [])
             return [*rows], old + new
         return None
 
