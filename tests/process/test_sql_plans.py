@@ -90,6 +90,7 @@ def random_statement(rng):
             f"SELECT * FROM t {where} ORDER BY {order}, id LIMIT {rng.randrange(6)} OFFSET {rng.randrange(2)}",
             f"SELECT {name} AS x, doc, seen, price, u, {condition()} AS y, 1 AS z FROM t {where} ORDER BY id",
             f"SELECT count(*) FROM t {where}",
+            f"SELECT ok, {rng.choice(['sum', 'avg', 'min', 'count'])}({name}) FROM t {where} GROUP BY ok ORDER BY ok",
             f"UPDATE t SET {name} = {expression(name)} {where} RETURNING id, {name}",
         ]
     )
@@ -124,6 +125,17 @@ def test_a_plan_gives_what_duckdb_gives(node, client, seed):
         if (planned := run(text.replace("@", ""))) != (computed := run(text.replace("@", UNPLANNED))):
             wrong[text] = planned, computed
     assert not wrong, "\n".join(map(repr, wrong.items()))
+
+
+def test_compiled_aggregates_have_duckdb_s_types_and_rounding(node, client):
+    client.execute("CREATE TABLE t (id int PRIMARY KEY, big bigint, exact numeric, price numeric(6, 2), d float8)")
+    client.execute("INSERT INTO t SELECT i, i, (i = 1)::int * 1e-15, i / 4.0, i / 8.0 FROM generate_series(0, 39) i")
+    keys = node.client()
+    for call in ("sum(id)", "sum(big)", "sum(price)", "avg(exact)", "avg(d)", "max(price)", "sum(id + 1) + 1 AS n"):
+        for rest in ("id < 4@", "id < 40@ GROUP BY id ORDER BY id"):
+            planned, computed = (f"SELECT {call} FROM t WHERE {rest}".replace("@", end) for end in ("", UNPLANNED))
+            assert outcome(client, planned) == outcome(client, computed), planned
+            assert keys.execute_command("SQL", planned) == keys.execute_command("SQL", computed), planned
 
 
 def test_a_plan_follows_its_table_and_its_transaction(client):

@@ -5,15 +5,29 @@ Invariant: every row that meets the whole clause meets each of them. Whatever is
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
 from workers.engines.sql.parse.postgres import Tree, without_text_cast
 from workers.engines.sql.plan.bounds import compile_bound, compile_bounds
-from workers.engines.sql.plan.expressions import Compiler, Compute, EvaluationInputs, row_comparison
-from workers.engines.sql.values.ordered_keys import ENCODERS, encode_text, has_encoded_order
+from workers.engines.sql.plan.expressions import (
+    COMPARISONS,
+    PLANNED_KEYS_MAX,
+    Compiler,
+    Compute,
+    EvaluationInputs,
+    row_comparison,
+    row_equalities,
+)
+from workers.engines.sql.values.ordered_keys import (
+    ENCODERS,
+    INVALID_TEXT,
+    encode_text,
+    has_encoded_order,
+    value_encoder,
+)
 from workers.engines.sql.values.scalars import BOOLEAN, TEXT, UnsupportedByPlan, format_value
 
 MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
@@ -26,6 +40,13 @@ def conjuncts(condition: Tree | None) -> list[Tree]:
     if condition.get("BoolExpr", {}).get("boolop") == "AND_EXPR":
         return [term for inner in condition["BoolExpr"]["args"] for term in conjuncts(inner)]
     return [condition]
+
+
+def alternatives(term: Tree, is_postgres: bool) -> list[Tree]:
+    """The branches of OR or of `(a, b) IN (…)`; none for another condition. duckdb's own rows treat NULL as a value."""
+    if term.get("BoolExpr", {}).get("boolop") == "OR_EXPR":
+        return [branch for inner in term["BoolExpr"]["args"] for branch in alternatives(inner, is_postgres) or [inner]]
+    return row_equalities(term) if is_postgres else []
 
 
 def equality_conditions(condition: Tree | None) -> Iterator[tuple[Tree, Tree, Tree]]:
@@ -51,8 +72,39 @@ def tested_column(node: Tree, compiler: Compiler, kind: str = "") -> int:
 class Equality(NamedTuple):
     """A condition that lists a column's values."""
 
-    values: Compute  # gives encoded values, among which None stands for IS NULL
+    values: Compute  # for an ordered index they are encoded, and None stands for IS NULL
     term: Tree
+
+
+class FixedColumns:
+    """The columns whose values a clause lists, either outright or in each of some alternatives."""
+
+    def __init__(
+        self, where: Tree | None, is_postgres: bool, find: Callable[[Tree | None], dict[int, Equality]]
+    ) -> None:
+        """`find` gives the equalities among a condition's conjuncts, by their columns."""
+        self._plain = find(where)
+        self.places = {*self._plain}
+        self._choices = list[tuple[Tree, list[Tree], list[dict[int, Equality]]]]()
+        count = 1
+        for term in conjuncts(where):
+            if 0 < count * len(branches := alternatives(term, is_postgres)) <= PLANNED_KEYS_MAX:
+                equalities = [*map(find, branches)]
+                if common := {*equalities[0]}.intersection(*equalities) - self.places:
+                    self._choices.append((term, branches, [{at: own[at] for at in common} for own in equalities]))
+                    self.places |= common
+                    count *= len(branches)
+
+    def select(self, places: Sequence[int]) -> tuple[list[list[Compute]], list[Tree]]:
+        """The values of these columns in each alternative, and the conjuncts that all rows with such values meet."""
+        merged = [self._plain]
+        served = [self._plain[place].term for place in places if place in self._plain]
+        for term, branches, equalities in self._choices:
+            if used := equalities[0].keys() & places:
+                merged = [earlier | own for earlier in merged for own in equalities]
+                if all(len(conjuncts(branch)) == len(used) for branch in branches):
+                    served.append(term)
+        return [[own[place].values for place in places] for own in merged], served
 
 
 class Bound(NamedTuple):
@@ -114,6 +166,31 @@ class IndexConditions:
                 raise UnsupportedByPlan
             found.values.append(compile_bound(value, column, self._outer))
         return found
+
+
+def compile_filter_term(term: Tree, compiler: Compiler) -> Compute:
+    """Compiles a conjunct. `(a, b) > (1, 2)` is tested by encodings, which exist for all values that indexes sort."""
+    is_row = compiler.table.is_owned and "RowExpr" in term.get("A_Expr", {}).get("lexpr", ())
+    if not is_row or not (bounds := IndexConditions(term, compiler, compiler.without_row()).bounds):
+        return compiler.compile_condition(term)
+    _, places, values, _ = bounds[0]
+    compare = COMPARISONS[row_comparison(term)[0]]
+    encoders = [value_encoder(compiler.column_at(place)) for place in places]
+
+    def compute(frame: EvaluationInputs) -> bool | None:
+        if compute not in frame.cases:
+            frame.cases[compute] = {at: value(frame) for at, value in enumerate(values)}
+        for place, encode, bound in zip(places, encoders, frame.cases[compute].values(), strict=True):
+            if (text := frame.row[place]) is None or bound is None:
+                return None
+            try:
+                if (own := encode(text)) != bound:
+                    break
+            except INVALID_TEXT:
+                raise UnsupportedByPlan from None
+        return bool(compare(own, bound))
+
+    return compute
 
 
 def _encoded_prefix(pattern: Compute, frame: EvaluationInputs) -> bytes | None:

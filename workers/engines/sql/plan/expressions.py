@@ -52,6 +52,7 @@ WIDE = Context(prec=100)
 ARITHMETIC = {"+": (operator.add, WIDE.add), "-": (operator.sub, WIDE.subtract), "*": (operator.mul, WIDE.multiply)}
 TESTS = {"NULL": None, "UNKNOWN": None, "TRUE": True, "FALSE": False}
 PLANNED_KEYS_MAX = 2_000  # keys of one table that a plan looks up
+TESTED_ROWS_MAX = 100  # in a list of IN that no index serves
 PLAIN_LIST = re.compile(r"\['[^'\\,]*+'(?:, '[^'\\,]*+')*\]")  # an array parameter, from values/parameters.py
 PLAIN_CALL = {"funcname", "args", "funcformat", "location"}
 
@@ -105,7 +106,7 @@ def _null_propagating_binary(function: Callable[[Any, Any], Any], left: Compute,
     return compute
 
 
-def _compile_and_or(decisive: bool, terms: list[Compute]) -> TypedExpression:
+def compile_and_or(decisive: bool, terms: list[Compute]) -> TypedExpression:
     """OR or AND. All terms are computed, since any may be an error."""
 
     def compute(frame: EvaluationInputs) -> bool | None:
@@ -213,10 +214,12 @@ class Compiler:
             case {"BoolExpr": {"boolop": "NOT_EXPR", "args": [inner]}}:
                 return TypedExpression(BOOLEAN, _null_propagating_unary(operator.not_, self.compile_condition(inner)))
             case {"BoolExpr": {"boolop": sign, "args": terms}}:
-                return _compile_and_or(sign == "OR_EXPR", [*map(self.compile_condition, terms)])
+                return compile_and_or(sign == "OR_EXPR", [*map(self.compile_condition, terms)])
             case {"NullTest": {"arg": {"ColumnRef": _} as inner, "nulltesttype": test}} if self.table.is_owned:
                 return _compile_is_test(test, self.stored_text(inner)[1])
             case {"A_Expr": {"lexpr": {"RowExpr": _}}}:
+                if self.dialect.postgres and 0 < len(rows := row_equalities(node)) <= TESTED_ROWS_MAX:
+                    return compile_and_or(True, [*map(self.compile_condition, rows)])
                 return self._compile_row_comparison(*row_comparison(node))
             case {"NullTest": {"arg": inner, "nulltesttype": test}}:
                 return _compile_is_test(test, self.compile(inner).compute)
@@ -349,9 +352,9 @@ class Compiler:
     def _compile_operator(self, form: str, sign: str, left: TypedExpression, right: Tree) -> TypedExpression:
         match form, right:
             case "AEXPR_IN", {"List": {"items": items}}:
-                return _compile_and_or(sign == "=", [self._compile_comparison(sign, left, item) for item in items])
+                return compile_and_or(sign == "=", [self._compile_comparison(sign, left, item) for item in items])
             case "AEXPR_BETWEEN", {"List": {"items": [low, high]}}:
-                return _compile_and_or(
+                return compile_and_or(
                     False, [self._compile_comparison(">=", left, low), self._compile_comparison("<=", left, high)]
                 )
             case "AEXPR_LIKE", _ if sign == "~~" and left.kind == TEXT:
@@ -365,7 +368,8 @@ class Compiler:
             case "AEXPR_OP", _:
                 other = self.compile(right)
                 kind, first, second = self.convert_to_common_type(left, other)
-                if kind in (INTEGERS if UNKNOWN in (left.kind, other.kind) else NUMBERS):
+                exact = (*INTEGERS, DECIMAL) if self.dialect.postgres else INTEGERS
+                if kind in (exact if UNKNOWN in (left.kind, other.kind) else NUMBERS):
                     result = _null_propagating_binary(ARITHMETIC[sign][kind == DECIMAL], first, second)
                     return TypedExpression(
                         kind, _null_propagating_unary(partial(scalars.check_number_range, kind), result)
@@ -408,6 +412,22 @@ class Compiler:
         if kind == wanted or (kind in INTEGERS and wanted in (*NUMBERS, TEXT)):
             return _null_propagating_unary(scalars.format_value, compute)
         raise UnsupportedByPlan
+
+
+def column_reference(name: str) -> Tree:
+    return {"ColumnRef": {"fields": [{"String": {"sval": name}}]}}
+
+
+def row_equalities(node: Tree) -> list[Tree]:
+    """The condition for each row of `(a, b) IN (…)` or `(a, b) = (…)`; none for another expression."""
+    match node.get("A_Expr"):
+        case {"kind": "AEXPR_IN" | "AEXPR_OP", "name": name, "lexpr": {"RowExpr": {"args": left}}, "rexpr": right}:
+            rows = [item.get("RowExpr", {}).get("args", ()) for item in right.get("List", {}).get("items", [right])]
+            if name_parts(name) == ["="] and {*map(len, rows)} == {len(left)}:
+                return [
+                    all_of([comparison(own, "=", other) for own, other in zip(left, row, strict=True)]) for row in rows
+                ]
+    return []
 
 
 def all_of(terms: list[Tree]) -> Tree:

@@ -115,7 +115,8 @@ class RowFinder:
         self.first_table, self.joins = tables[order[0].alias], list[tuple[Search, bool]]()
         compiler = compiler.for_table(self.first_table, order[0].alias)
         for _, alias, condition, is_outer in order[1:]:
-            clause = Clause(condition, compiler.for_table(tables[alias], alias), compiler, is_loose and not is_outer)
+            is_tested_later = (is_loose and not is_outer) or condition is where
+            clause = Clause(condition, compiler.for_table(tables[alias], alias), compiler, is_tested_later)
             self.joins.append((plan_searches(clause)[0], is_outer))
             compiler = compiler.joined(alias, tables[alias])
         compiler.scopes = {alias: compiler.scopes[alias] for alias in tables if alias in compiler.scopes}

@@ -25,7 +25,7 @@ from workers.engines.sql.parse.syntax_tree import (
     fold_case,
     parse_query,
 )
-from workers.engines.sql.plan.expressions import KEY_COLUMN, KEY_PLACE, all_of, comparison
+from workers.engines.sql.plan.expressions import KEY_COLUMN, KEY_PLACE, all_of, column_reference, comparison
 from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import CHAR, INET
@@ -133,7 +133,7 @@ def as_condition(table: Table, fixed: dict[int, list[str]]) -> Tree:
     """The same restrictions in PostgreSQL's tree."""
     terms = list[Tree]()
     for place, texts in fixed.items():
-        column = {"ColumnRef": {"fields": [{"String": {"sval": table.columns[place].name}}]}}
+        column = column_reference(table.columns[place].name)
         items = [{"A_Const": {"sval": {"sval": text}}} for text in texts]
         terms.append(comparison(column, "=", {"List": {"items": items}}, "AEXPR_IN"))
     return all_of(terms)
@@ -151,12 +151,16 @@ def _fixed_values(table: Table, use: TableUse, parameters: Sequence[str | None])
 
 
 def _equalities(conditions: Sequence[Node]) -> Iterator[list[Node]]:
-    """Yields the tested expression and the values of each `=`, and of each short `IN`."""
+    """Yields the tested expression and the values of each `=`, each short `IN`, and each `OR` of those."""
     for one in conditions:
         if one["type"] == "COMPARE_IN" and len(one["children"]) - 1 <= KEYS_MAX:
             yield one["children"]
         elif one["type"] == "COMPARE_EQUAL":
             yield from ([one["left"], one["right"]], [one["right"], one["left"]])
+        elif one["type"] == "CONJUNCTION_OR":
+            branches = [next(_equalities([child]), [Node()]) for child in one["children"]]
+            if len({tuple(tested.get("column_names", ())) for tested, *_ in branches}) == 1:
+                yield [branches[0][0], *(value for _, *values in branches for value in values)]
 
 
 def _exact_value(node: Node, column: Column, parameters: Sequence[str | None]) -> Any:

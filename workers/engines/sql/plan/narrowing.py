@@ -15,7 +15,7 @@ from typing import NamedTuple
 from workers.engines.sql.parse.postgres import Tree, find_nodes, name_parts, walk_nodes
 from workers.engines.sql.parse.stored_expressions import SET_RETURNING
 from workers.engines.sql.parse.syntax_tree import fold_case
-from workers.engines.sql.plan.conditions import conjuncts
+from workers.engines.sql.plan.conditions import alternatives, conjuncts
 from workers.engines.sql.plan.expressions import Compiler, EvaluationInputs, all_of
 from workers.engines.sql.plan.finders import (
     JOIN_WORDS,
@@ -37,6 +37,7 @@ from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 
 SELECTS_MAX = 16
+ALTERNATIVES_MAX = 16
 
 
 class PlannedUse(NamedTuple):
@@ -219,6 +220,18 @@ class NarrowedQuery:
                 self.uses.append(use := self._plan_use({"whereClause": where}, left, orders, is_loose=True))
                 self._covered.update(source.name for source in left if source.alias in use.finder.compiler.scopes)
                 left = [source for source in left if source.alias not in use.finder.compiler.scopes]
+        for source in left:
+            self._plan_alternatives(source, conjuncts(where))
+
+    def _plan_alternatives(self, source: Source, terms: list[Tree]) -> None:
+        """Gives each branch of an OR its own finder, if all have an index."""
+        for term in terms:
+            if 0 < len(branches := alternatives(term, self._compiler.dialect.postgres)) <= ALTERNATIVES_MAX:
+                selects = [{"whereClause": all_of([*terms, branch])} for branch in branches]
+                with suppress(UnsupportedByPlan):
+                    self.uses += [self._plan_use(select, [source], [[source]], is_loose=True) for select in selects]
+                    self._covered[source.name] += 1
+                    return
 
     def _plan_first_rows(self, select: Tree, sources: list[Source]) -> list[PlannedUse]:
         """Plans a SELECT with LIMIT, or with min and max as its only functions. In a join, a row from another finder

@@ -14,8 +14,18 @@ from typing import NamedTuple
 
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.plan.by_index import evaluate_rows
-from workers.engines.sql.plan.conditions import BEGINS_WITH, NOT_NULL, IndexConditions, conjuncts, equality_conditions
-from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, Compiler, Compute, EvaluationInputs
+from workers.engines.sql.plan.conditions import (
+    BEGINS_WITH,
+    NOT_NULL,
+    Bound,
+    Equality,
+    FixedColumns,
+    IndexConditions,
+    compile_filter_term,
+    conjuncts,
+    equality_conditions,
+)
+from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, Compiler, EvaluationInputs, compile_and_or
 from workers.engines.sql.plan.index_choice import IndexChoice
 from workers.engines.sql.schema.table import Direction, Index
 from workers.engines.sql.values.ordered_keys import (
@@ -43,6 +53,20 @@ class Clause(NamedTuple):
     outer: Compiler  # has the tables whose columns may give the values
     is_loose: bool = False  # further rows do no harm, so there is no filter
 
+    def key_equalities(self, condition: Tree | None) -> dict[int, Equality]:
+        """The equalities with values from which the names of keys follow."""
+        equalities = dict[int, Equality]()
+        for term, node, others in equality_conditions(condition):
+            if (place := self.compiler.column_position(node)) is not None:
+                with suppress(UnsupportedByPlan):
+                    kind, _, column, _ = self.compiler.compile(node)
+                    if kind != DOUBLE:
+                        equalities[place] = Equality(self.outer.compile_elements(others, kind, column), term)
+        return equalities
+
+    def encoded_equalities(self, condition: Tree | None) -> dict[int, Equality]:
+        return IndexConditions(condition, self.compiler, self.outer).equalities
+
 
 class FilteredSearch:
     """The conditions that an index leaves to be tested."""
@@ -50,9 +74,8 @@ class FilteredSearch:
     def __init__(self, clause: Clause, served: Iterable[Tree | None]) -> None:
         self.table, known = clause.compiler.table, {*map(id, served)}
         rest = [term for term in conjuncts(clause.where) if id(term) not in known and not clause.is_loose]
-        self.filter = (
-            clause.compiler.compile_condition({"BoolExpr": {"boolop": "AND_EXPR", "args": rest}}) if rest else None
-        )
+        tests = [compile_filter_term(term, clause.compiler) for term in rest]
+        self.filter = compile_and_or(False, tests).compute if tests else None
 
     def filter_rows(self, frame: EvaluationInputs, rows: Mapping[str, Texts]) -> dict[str, Texts]:
         if self.filter is None:
@@ -67,36 +90,35 @@ class IndexSearch(FilteredSearch):
     rank = (1,)  # above that of any range
 
     def __init__(self, clause: Clause) -> None:
-        compiler, wanted, terms = clause.compiler, dict[int, Compute](), dict[int, Tree]()
-        for term, node, others in equality_conditions(clause.where):
-            if (place := compiler.column_position(node)) is not None:
-                with suppress(UnsupportedByPlan):
-                    kind, _, column, _ = compiler.compile(node)
-                    if kind != DOUBLE:
-                        wanted[place], terms[place] = clause.outer.compile_elements(others, kind, column), term
-        self._choice = choice = IndexChoice(compiler.table, wanted)
+        fixed = FixedColumns(clause.where, clause.compiler.dialect.postgres, clause.key_equalities)
+        self._choice = choice = IndexChoice(clause.compiler.table, fixed.places)
         if choice.index and choice.index.is_ordered and not choice.index.is_unique:
             raise UnsupportedByPlan
-        super().__init__(clause, (terms[place] for place in choice.places))
+        self._alternatives, served = fixed.select(choice.places)
+        super().__init__(clause, served)
         self.index, self.entry_of, self.names_rows = choice.index, choice.entry_of, choice.names_rows
-        self._values = [wanted[place] for place in choice.places]
 
     def index_entry_keys(self, frame: EvaluationInputs) -> list[str]:
         """The keys of the index's entries, which for a primary key are those of the rows."""
-        return self._choice.keys([compute(frame) for compute in self._values], PLANNED_KEYS_MAX)
+        keys = list[str]()
+        for values in self._alternatives:
+            keys += self._choice.keys([compute(frame) for compute in values], PLANNED_KEYS_MAX - len(keys))
+        return keys if len(self._alternatives) == 1 else [*dict.fromkeys(keys)]
 
 
 class RangeSearch(FilteredSearch):
     """Finds rows in an ordered index, by the values of its first columns and a range of the next."""
 
-    def __init__(self, clause: Clause, index: Index, conditions: IndexConditions, order: Order | None) -> None:
+    def __init__(
+        self, clause: Clause, index: Index, columns: FixedColumns, bounds: list[Bound], order: Order | None
+    ) -> None:
         """`order` is None unless only the first rows are needed."""
         self.index, self.layout = index, OrderedIndex(clause.compiler.table, index)
-        fixed = [*itertools.takewhile(conditions.equalities.__contains__, self.layout.places)]
-        self._equalities = [conditions.equalities[place] for place in fixed]
+        fixed = [*itertools.takewhile(columns.places.__contains__, self.layout.places)]
+        self._alternatives, served = columns.select(fixed)
         self._free = [*zip(self.layout.places, self.layout.directions, strict=True)][len(fixed) :]
-        self._bounds = [one for one in conditions.bounds if self._free and one.places[0] == self._free[0][0]]
-        super().__init__(clause, [*(one.term for one in self._equalities), *(one.term for one in self._bounds)])
+        self._bounds = [one for one in bounds if self._free and one.places[0] == self._free[0][0]]
+        super().__init__(clause, [*served, *(one.term for one in self._bounds)])
         self.backwards = self._splits_nulls = False
         self._own_order = tuple(
             itertools.takewhile(
@@ -132,10 +154,14 @@ class RangeSearch(FilteredSearch):
 
     def ranges(self, frame: EvaluationInputs) -> list[KeyRange]:
         """Disjoint ranges of sort keys."""
-        values, ends = [dict.fromkeys(one.values(frame)) for one in self._equalities], self._free_ranges(frame)
-        if math.prod(map(len, values)) > PLANNED_KEYS_MAX:
-            raise UnsupportedByPlan
-        whole = [*map(self.layout.range_of, itertools.product(*values))]
+        combinations = dict[tuple[bytes | None, ...], None]()
+        for computes in self._alternatives:
+            values = [dict.fromkeys(compute(frame)) for compute in computes]
+            if len(combinations) + math.prod(map(len, values)) > PLANNED_KEYS_MAX:
+                raise UnsupportedByPlan
+            combinations |= dict.fromkeys(itertools.product(*values))
+        whole = [*map(self.layout.range_of, combinations)]
+        ends = self._free_ranges(frame)
         if ends is None:
             return whole
         return [KeyRange(one.buckets, one.low + low, one.low + high) for one in whole for low, high in ends]
@@ -173,10 +199,11 @@ def plan_searches(clause: Clause, order: Order | None = None) -> list[Search]:
     with suppress(UnsupportedByPlan):
         found.append(IndexSearch(clause))
     if indexes := [index for index in clause.compiler.table.indexes if index.is_ordered]:
-        conditions = IndexConditions(clause.where, clause.compiler, clause.outer)
+        fixed = FixedColumns(clause.where, clause.compiler.dialect.postgres, clause.encoded_equalities)
+        bounds = IndexConditions(clause.where, clause.compiler, clause.outer).bounds
         for index in indexes:
             with suppress(UnsupportedByPlan):
-                ranges.append(RangeSearch(clause, index, conditions, order))
+                ranges.append(RangeSearch(clause, index, fixed, bounds, order))
     ranges.sort(key=lambda one: one.rank, reverse=True)
     found += ranges
     if not found:

@@ -14,7 +14,8 @@ import pyarrow as pa
 from workers.engines.sql.locks.clauses import SKIP, WAIT
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.dml import PLAIN_QUERY
-from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
+from workers.engines.sql.parse.postgres import Statement, Tree
+from workers.engines.sql.plan.aggregates import GROUPING_CLAUSES, Grouping, is_grouped
 from workers.engines.sql.plan.by_index import OutputList, Row
 from workers.engines.sql.plan.expressions import KEY_PLACE, Compiler, EvaluationInputs
 from workers.engines.sql.plan.finders import (
@@ -22,6 +23,7 @@ from workers.engines.sql.plan.finders import (
     RowFinder,
     Source,
     Window,
+    connected_orders,
     extreme_as_query,
     join_orders,
     promise,
@@ -45,9 +47,15 @@ def queried_tables(statement: Statement) -> tuple[list[Source], frozenset[str]]:
     match statement.tree:
         case {"SelectStmt": {"fromClause": [item], "targetList": _} as query}:
             locks = "lockingClause" in query
-            clauses = QUERY_CLAUSES ^ {"lockingClause", "limitOffset"} if locks else QUERY_CLAUSES
+            clauses = QUERY_CLAUSES ^ {"lockingClause", "limitOffset"} if locks else QUERY_CLAUSES | GROUPING_CLAUSES
             if query.keys() <= clauses and not (locks and "JoinExpr" in item):
                 return (sources := sources_of(item)), frozenset(one.name for one in sources)
+        case {"SelectStmt": {"fromClause": items, "whereClause": where, "targetList": _} as query}:
+            sources = [
+                own._replace(condition=where) for item in items if "RangeVar" in item for own in sources_of(item)
+            ]
+            if len(sources) == len(items) and query.keys() <= QUERY_CLAUSES | GROUPING_CLAUSES:
+                return sources, frozenset(source.name for source in sources)
     return [], frozenset()
 
 
@@ -62,7 +70,8 @@ def plan_select(
     by_alias = {source.alias: table for source, table in zip(sources, tables, strict=True)}
     plans = dict[PlannedSelect, tuple[int, ...]]()
     reason = ""
-    for order in join_orders(sources) if len(by_alias) == len(sources) else ():
+    orders = connected_orders(sources, by_alias, compiler) if query["fromClause"][1:] else join_orders(sources)
+    for order in (order for order in orders if len(order) == len(by_alias) == len(sources)):
         try:
             plan = PlannedSelect(query, order, by_alias, compiler)
             plans[plan] = promise(plan.lookup(frame)) if sources[1:] else ()
@@ -74,12 +83,11 @@ def plan_select(
 
 
 class PlannedSelect:
-    """A query of expressions, count(*), or one min or max, with any of ORDER BY, LIMIT and OFFSET."""
+    """A query of expressions or aggregates, with any of ORDER BY, LIMIT and OFFSET."""
 
     def __init__(self, query: Tree, order: list[Source], tables: dict[str, Table], compiler: Compiler) -> None:
         self.tables, self._is_extreme = [*tables.values()], False
-        counts = _is_count_star(query["targetList"])
-        if counts and query.keys() & {"sortClause", "lockingClause"}:
+        if "lockingClause" in query and is_grouped(query):
             raise UnsupportedByPlan
         match query["targetList"]:
             case [{"ResTarget": {"val": {"FuncCall": call}}}] if (
@@ -88,22 +96,27 @@ class PlannedSelect:
                 with suppress(UnsupportedByPlan):
                     query, self._is_extreme = extreme_as_query(query, call), True
         self.finder = RowFinder(query.get("whereClause"), order, tables, compiler)
-        self._output = None if counts else OutputList(query["targetList"], self.finder.compiler)
-        self._window = Window(query, self.finder.compiler)
+        self.grouping = Grouping(query, self.finder.compiler) if is_grouped(query) else None
+        self._compiler = (self.grouping or self.finder).compiler
+        query = self.grouping.query if self.grouping else query
+        self._output = OutputList(query["targetList"], self._compiler)
+        self._window = Window(query, self._compiler)
         self.schema: pa.Schema | None = None  # the result columns that duckdb describes
-        self.shows_stored_texts = self._output is not None and self._output.shows_stored_texts and not self._is_extreme
+        self.shows_stored_texts = self._output.shows_stored_texts and not (self._is_extreme or self.grouping)
 
     def lookup(self, frame: EvaluationInputs) -> Lookup:
-        return Lookup(self.finder, self._window.order(frame), self._window.rows(frame).stop if self._output else None)
+        if self.grouping:
+            return Lookup(self.finder)
+        return Lookup(self.finder, self._window.order(frame), self._window.rows(frame).stop)
 
     def first_search(self, frame: EvaluationInputs) -> tuple[Search, Order, slice]:
-        """The best search of `lookup`, the order, and which of the sorted rows are shown."""
-        order, shown = self._window.order(frame), self._window.rows(frame)
-        return self.finder.searches(order if shown.stop is not None and self._output else None)[0], order, shown
+        """The best search of `lookup`, the order, and which of the sorted rows are needed."""
+        order, shown = ((), slice(None)) if self.grouping else (self._window.order(frame), self._window.rows(frame))
+        return self.finder.searches(order if shown.stop is not None else None)[0], order, shown
 
     def _sorted(self, rows: list[T], texts: list[Any], place: int, direction: Direction) -> list[T]:
         """`texts` has each row's value in the column at this place."""
-        compiler = self.finder.compiler
+        compiler = self._compiler
         if not has_encoded_order(column := compiler.column_at(place), compiler.dialect.postgres):
             raise UnsupportedByPlan
         nulls: list[T] = []
@@ -133,7 +146,6 @@ class PlannedSelect:
 
     def result_of_stored(self, rows: list[StoredRow], order: Order, shown: slice) -> pa.Table:
         """Like `result`, for rows that need no decoding because of `shows_stored_texts`."""
-        assert self._output is not None
         for place, direction in order[::-1]:
             texts = [None if row[place] is None else row[place].decode() for row in rows]
             rows = self._sorted(rows, texts, place, direction)
@@ -141,16 +153,9 @@ class PlannedSelect:
 
     def result(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> tuple[pa.Table, list[Row]]:
         """Sorts, limits and projects the matching rows. Also returns those that it shows."""
-        if self._output is None:
-            return pa.table([[len(found)][self._window.rows(frame)]], schema=self.schema), []
+        if self.grouping:
+            found = self.grouping.groups(frame, found)
         shown, self._output.schema = self.sorted_rows(frame, found)[self._window.rows(frame)], self.schema
         if self._is_extreme and not shown:
             shown = [("", [None] * len(self.finder.compiler.table.columns))]
         return self._output.result(frame, shown), shown
-
-
-def _is_count_star(targets: list[Tree]) -> bool:
-    match targets:
-        case [{"ResTarget": {"val": {"FuncCall": {"funcname": name, "agg_star": True, **others}}}}]:
-            return name_parts(name) == ["count"] and others.keys() == {"funcformat", "location"}
-    return False

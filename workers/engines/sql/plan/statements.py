@@ -19,7 +19,7 @@ from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, Compiler
 from workers.engines.sql.plan.finders import RowFinder, Source
 from workers.engines.sql.plan.index_choice import as_condition, fixed_values, row_keys
 from workers.engines.sql.plan.narrowing import NarrowedQuery, PlannedUse
-from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.plan.plans import BoundPlan, Plan
 from workers.engines.sql.plan.searches import Search
 from workers.engines.sql.plan.selects import PlannedSelect, plan_select, queried_tables
 from workers.engines.sql.schema.table import NAME_BYTES_MAX, Table
@@ -41,6 +41,15 @@ class TooManyRows(UnsupportedByPlan):
         self.table = table
 
 
+class BoundsFolded(UnsupportedByPlan):
+    """Indexes may replace a scan, now that duckdb has computed some bounds for these tables (folding.py)."""
+
+    def __init__(self, statement: Statement, tables: Mapping[str, Table]) -> None:
+        super().__init__("a bound is not simple")
+        self.statement = statement
+        self.tables = tables
+
+
 class RowsChanged(SqlError):
     """A write came between two reads of the statement."""
 
@@ -55,9 +64,12 @@ class Setbacks(NamedTuple):
     scans: Mapping[int, str] = {}  # the tables that must be scanned and why, by their numbers
     conflicts: int = 0
     unsupported: int = 0  # the attempts that failed to compute a value for an index
+    folded: BoundsFolded | None = None
 
     def after(self, error: UnsupportedByPlan | SqlError, was_compiled: bool = False) -> Setbacks:
         """Decides every fallback from one plan to the next."""
+        if isinstance(error, BoundsFolded):
+            return Setbacks(str(error), folded=error)
         if isinstance(error, TooManyRows):
             return self._replace(scans={**self.scans, error.table.number: str(error)})
         if isinstance(error, RowsChanged):
@@ -148,6 +160,9 @@ def plan_query(
     left = {table.number: table for table in tables.values()}
     if not bound.uses_indexes:
         return plan_scans(left.values(), INDEXES_OFF)
+    if setbacks.folded and setbacks.folded.tables == tables:
+        statement = setbacks.folded.statement
+        bound = BoundPlan(Plan(), bound.dialect, bound.frame)
     scans = {number: reason for number, table in left.items() if (reason := _reason_to_scan(table, setbacks))}
     scans |= {tables[name].number: TOO_MANY for name, keys in listed.items() if len(keys) > PLANNED_KEYS_MAX}
     uses = list[PlannedUse]()

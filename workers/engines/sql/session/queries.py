@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -24,12 +25,15 @@ from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.duckdb_text import split_explain
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
 from workers.engines.sql.parse.scanner import identifiers_in_text
+from workers.engines.sql.plan.aggregates import GROUPING_CLAUSES
 from workers.engines.sql.plan.by_index import Row
+from workers.engines.sql.plan.folding import BoundFolding
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import IndexSearch
 from workers.engines.sql.plan.selects import PlannedSelect, queried_tables
 from workers.engines.sql.plan.statements import (
     NO_SETBACKS,
+    BoundsFolded,
     RowsChanged,
     Setbacks,
     StatementPlan,
@@ -183,7 +187,11 @@ class Queries:
                 for at, one in enumerate(statement.tokens)
                 if not one.depth and statement.keyword_at(at) in AFTER_FROM
             )
-            end = next(ends, len(statement.tokens))
+            end = (
+                len(statement.tokens)
+                if statement.fields.keys() & GROUPING_CLAUSES
+                else next(ends, len(statement.tokens))
+            )
             selection.schema = await self.describe_query(
                 visible, statement.text_between_tokens(0, end), bound.frame.parameters
             )
@@ -255,7 +263,7 @@ class Queries:
                     query = Query(self._state.node.home, visible, text, int(limit.left_s * 1000), inputs)
                     if scope.target is not None and scope.target not in query.tables():
                         raise TableRedefined(scope.target)
-                    plan, reader = self._plan_query(query, scope, setbacks)
+                    plan, reader = await self._plan_query(query, scope, setbacks)
                     guards_snapshot = setbacks.conflicts > 0 and visible.level >= levels.SQL_PREFIX_MARKS
                     found = await reader.fetch(plan, bool(scope.step and scope.step.locks), guards_snapshot)
                     if found and await self._state.visible_tables(names) != visible:
@@ -289,7 +297,9 @@ class Queries:
                     raise
                 await asyncio.sleep(MOVED_S)
 
-    def _plan_query(self, query: Query, scope: QueryScope, setbacks: Setbacks) -> tuple[StatementPlan, PlanReader]:
+    async def _plan_query(
+        self, query: Query, scope: QueryScope, setbacks: Setbacks
+    ) -> tuple[StatementPlan, PlanReader]:
         tables = query.tables_by_name()
         is_planned = tables and not (scope.is_definition or scope.keys)
         statement = postgres.parse(split_explain(query.text)[1] if is_planned else "")
@@ -297,11 +307,25 @@ class Queries:
         if is_planned:
             listed = {name: view.keys for name, view in self.views.items() if name in tables and view.keys is not None}
             plan = plan_query(statement, bound, tables, listed, setbacks)
+            if plan.has_scan and not setbacks.folded and (folded := await self._fold_bounds(query, statement, bound)):
+                raise BoundsFolded(folded, tables)
         else:
             reason = "the rows of a write depend on it"
             reads = [TableRead(table, scope.keys.get(table.number), reason) for table in query.tables()]
             plan = StatementPlan(snapshot=reads, reason=setbacks.reason)
         return plan, self._state.plan_reader(bound.frame)
+
+    async def _fold_bounds(
+        self, query: Query, statement: postgres.Statement, bound: BoundPlan
+    ) -> postgres.Statement | None:
+        if not (bound.dialect.postgres and bound.uses_indexes and any(table.indexes for table in query.tables())):
+            return None
+        with suppress(SqlError, RecursionError):  # the query itself reports an invalid bound
+            if (folding := BoundFolding(statement, bound, query.tables())).operands:
+                inputs = QueryInputs(query.inputs.parameters, bound.dialect, query.inputs.now, is_strict=True)
+                bounds = Query(self._state.node.home, Visible([], []), folding.query(), 0, inputs)
+                return folding.folded(await self._run_query(bounds, partial(bounds.run, QueryRows([]))))
+        return None
 
     async def _take_snapshot(
         self,
