@@ -129,10 +129,11 @@ def test_a_plan_gives_what_duckdb_gives(node, client, seed):
 
 def test_compiled_aggregates_have_duckdb_s_types_and_rounding(node, client):
     client.execute("CREATE TABLE t (id int PRIMARY KEY, big bigint, exact numeric, price numeric(6, 2), d float8)")
-    client.execute("INSERT INTO t SELECT i, i, (i = 1)::int * 1e-15, i / 4.0, i / 8.0 FROM generate_series(0, 39) i")
+    values = "i, i, i * 0.000000000000001, i / 4.0, i / 8.0"
+    client.execute(f"INSERT INTO t SELECT {values} FROM generate_series(0, 39) i")
     keys = node.client()
     for call in ("sum(id)", "sum(big)", "sum(price)", "avg(exact)", "avg(d)", "max(price)", "sum(id + 1) + 1 AS n"):
-        for rest in ("id < 4@", "id < 40@ GROUP BY id ORDER BY id"):
+        for rest in ("id IN (0, 2, 3, 4)@", "id IN (0, 2, 4, 5)@", "id < 40@ GROUP BY id ORDER BY id"):
             planned, computed = (f"SELECT {call} FROM t WHERE {rest}".replace("@", end) for end in ("", UNPLANNED))
             assert outcome(client, planned) == outcome(client, computed), planned
             assert keys.execute_command("SQL", planned) == keys.execute_command("SQL", computed), planned

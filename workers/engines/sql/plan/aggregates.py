@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Mapping
-from decimal import ROUND_HALF_UP, Decimal
+from decimal import ROUND_HALF_EVEN, Decimal
 from functools import partial, reduce
 from typing import Any
 
@@ -46,7 +46,7 @@ def is_grouped(query: Tree) -> bool:
 def _exact_total(averages: bool, texts: list[str]) -> str:
     total = check_number_range(DECIMAL, reduce(WIDE.add, map(Decimal, texts)))
     if averages:
-        total = WIDE.divide(total, len(texts)).quantize(Decimal(1).scaleb(-SCALE_MIN), ROUND_HALF_UP, WIDE)
+        total = WIDE.divide(total, len(texts)).quantize(Decimal(1).scaleb(-SCALE_MIN), ROUND_HALF_EVEN, WIDE)
     return format_value(total)
 
 
