@@ -125,6 +125,7 @@ SQL_RECLAIMS = 13  # a new lock table asks all workers to reclaim their locks: w
 SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/values/ordered_keys.py
 
 SQL_NOT_VALID = 14  # constraints whose older rows have not been checked: workers/engines/sql/schema/table.py
+SQL_KEPT_SNAPSHOTS = 14  # a read-only transaction keeps a snapshot: workers/engines/sql/session/read_only_snapshot.py
 
 
 def format_nodes(numbers: Sequence[int]) -> str:

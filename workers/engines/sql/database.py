@@ -59,6 +59,7 @@ REFUSALS = {
     "OOM": "53200",
     "NOSPACE": "53100",
     "READONLY": "25006",
+    "TOOOLD": "72000",
 }
 WORDS = {  # Redis error prefixes by SQLSTATE; the default is ERR
     "42501": "NOPERM",

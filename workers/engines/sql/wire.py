@@ -421,6 +421,17 @@ class TakeSnapshot(Struct, frozen=True, tag="hold"):
     # By table: the keys that the query's transaction has written, and their new rows as an Arrow stream. They replace
     # the stored rows, but not in the counts. Versions with another `engine` may ignore it.
     written: Written = {}
+    is_kept: bool = False  # for all queries of a transaction, which read it through ShareSnapshot (apply level 14)
+
+
+class ShareSnapshot(Struct, frozen=True, tag="share"):
+    """Give one query these tables of a transaction's snapshot (apply level 14). Reply: RowCounts."""
+
+    moment: int
+    kept_moment: int
+    tables: list[int]
+    keep_ms: int
+    dialect: Dialect
 
 
 class RowCounts(Struct, frozen=True):
@@ -501,7 +512,7 @@ class FetchByKey(Struct, frozen=True, tag="pick"):
     columns: list[int]  # column positions
 
 
-Question = TakeSnapshot | Scan | Fragment | AddRows | Release | FetchByKey
+Question = TakeSnapshot | ShareSnapshot | Scan | Fragment | AddRows | Release | FetchByKey
 
 
 # ---- between workers ----

@@ -175,8 +175,12 @@ class ColumnStore:
         self._recount_bytes()
 
     def _recount_bytes(self) -> None:
-        tables = [*self._chunks, *(segment.rows for segment in self._segments)]
-        self.bytes = sum(table.nbytes for table in tables)
+        self.bytes = sum(batch.nbytes for batch in self.batches)
+
+    @property
+    def batches(self) -> list[pa.Table]:
+        """The immutable tables that hold the rows, including dead ones."""
+        return [*self._chunks, *(segment.rows for segment in self._segments)]
 
     def snapshot_rows(self, served: Any, now_ms: int, hashes: Any = None, excludes: bool = False) -> list[MaskedRows]:
         """Returns a snapshot of the rows in the vShards of the mask `served`, optionally only those with these key

@@ -24,6 +24,7 @@ class TableRows(NamedTuple):
 
     table: Table
     parts: list[MaskedRows]
+    row_bytes: int = 0  # the average size of a row
 
 
 class Snapshot:

@@ -2,8 +2,9 @@
 
 Invariant: records are applied in order, and all that arrived before a request are applied before its reply.
 
-When the tables outgrow their memory, one of them loses its rows and refuses queries. It is loaded again, after a pause
-that doubles each time, once there is a reason: a query has asked for it, it has lost rows, or a table was dropped.
+When the tables outgrow their memory, the snapshots of transactions go first. Then one table loses its rows and refuses
+queries. It is loaded again, after a pause that doubles each time, once there is a reason: a query has asked for it, it
+has lost rows, or a table was dropped.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from nodedb_node.native.columns import ChangeBatch, ColumnReader, changed_tables
 from nodedb_node.partition import VSHARDS
 from workers.engines.sql.database import ENGINE
 from workers.engines.sql.memory.columns import ColumnStore, MaskedRows
+from workers.engines.sql.memory.kept_snapshots import KeptSnapshots
 from workers.engines.sql.memory.snapshot import (
     GONE,
     PIECE_BYTES,
@@ -31,7 +33,16 @@ from workers.engines.sql.memory.snapshot import (
 from workers.engines.sql.plan.index_choice import KEYS_MAX
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.conversion import arrow_schema_for_table, convert_texts
-from workers.engines.sql.wire import AddRows, FetchByKey, Piece, Release, RowCounts, TableStats, TakeSnapshot
+from workers.engines.sql.wire import (
+    AddRows,
+    FetchByKey,
+    Piece,
+    Release,
+    RowCounts,
+    ShareSnapshot,
+    TableStats,
+    TakeSnapshot,
+)
 from workers.sidecar.link import Refused
 
 WAITING_BYTES = 1 << 18  # buffered changes are applied at this size, even without a query
@@ -108,6 +119,11 @@ def _string_array(rows: int, valid: bytes, offsets: bytes, data: bytes) -> pa.Ar
     return pa.StringArray.from_buffers(rows, pa.py_buffer(offsets), pa.py_buffer(data), pa.py_buffer(valid))
 
 
+def _count_rows(tables: list[TableRows]) -> RowCounts:
+    rows = [sum(part.size for part in table.parts) for table in tables]
+    return RowCounts(rows, ENGINE, sum(count * table.row_bytes for table, count in zip(tables, rows, strict=True)))
+
+
 class TableCache:
     """The tables of one process."""
 
@@ -118,6 +134,7 @@ class TableCache:
         self._by_number = dict[int, CachedTable]()
         self._waiting, self._waiting_bytes = list[bytes](), 0
         self._moments = dict[int, Snapshot]()
+        self._kept = KeptSnapshots()
 
     def open(self, wanted: dict[int, Table]) -> None:
         """Replaces the set of tables. Unchanged tables keep their rows."""
@@ -152,11 +169,15 @@ class TableCache:
         for place in places:
             if place in self._held:
                 self._held[place].apply_changes(place, records)
-        if (used := self._used_bytes()) > self._limit(used):
-            self._evict_to_fit()
+        self._kept.release_expired(self._now_ms())
+        while (used := self._used_bytes()) > self._limit(used):
+            if not self._kept.give_up_oldest():
+                self._evict_to_fit()
+                break
 
     def _used_bytes(self) -> int:
-        return sum(held.columns.bytes for held in self._held.values())
+        batches = (batch for held in self._held.values() for batch in held.columns.batches)
+        return sum(held.columns.bytes for held in self._held.values()) + self._kept.extra_bytes(batches)
 
     def _evict_to_fit(self) -> None:
         """Compacts the tables, and evicts some until the rest fit: first those that are reloading, then the largest."""
@@ -178,18 +199,24 @@ class TableCache:
         held.is_full, held.is_reloading = False, True
 
     def handle_request(
-        self, question: TakeSnapshot | AddRows | Release | FetchByKey, vshards: bytes
+        self, question: TakeSnapshot | ShareSnapshot | AddRows | Release | FetchByKey, vshards: bytes
     ) -> RowCounts | list[int] | Piece | None:
         """Raises Refused."""
         match question:
             case TakeSnapshot():
                 counted = self._take_snapshot(question, vshards)
                 return counted if question.engine == ENGINE else counted.rows
+            case ShareSnapshot(moment, kept_moment, numbers, keep_ms, dialect):
+                kept = self._kept.find(kept_moment)
+                tables = {number: kept.tables[number] for number in numbers}
+                self._add_snapshot(moment, Snapshot(tables, kept.vshards, self._now_ms() + keep_ms, dialect))
+                return _count_rows([tables[number] for number in numbers])
             case AddRows(moment, table, data):
                 added = self.snapshot_rows(moment).tables.setdefault(table.number, TableRows(table, []))
                 added.parts.extend([MaskedRows(deserialize_table(data), None)] if data else [])
                 return None
             case Release(moment):
+                self._kept.release(moment)
                 if held := self._moments.pop(moment, None):
                     held.cancel_all()
                 return None
@@ -221,21 +248,30 @@ class TableCache:
 
     def _take_snapshot(self, asked: TakeSnapshot, vshards: bytes) -> RowCounts:
         tables, now_ms = {number: self._require_loaded(number) for number in asked.tables}, self._now_ms()
+        found = {
+            n: TableRows(held.table, held.snapshot_rows(asked.keys.get(n), vshards, now_ms), held.columns.row_bytes)
+            for n, held in tables.items()
+        }
+        snapshot = Snapshot(found, vshards, now_ms + asked.keep_ms, asked.dialect)
+        self._kept.release_expired(now_ms)
+        if asked.is_kept:
+            batches = (batch for held in tables.values() for batch in held.columns.batches)
+            self._kept.add(asked.moment, snapshot, batches)
+        else:
+            self._add_snapshot(asked.moment, snapshot)
+        counts = _count_rows([found[number] for number in asked.tables])
+        for number, (keys, data) in asked.written.items():  # the leader of vShard 0 has the new rows
+            new = [MaskedRows(deserialize_table(data), None)] * (vshards[0] & 1)
+            found[number].parts[:] = tables[number].snapshot_rows(keys, vshards, now_ms, excludes=True) + new
+        return counts
+
+    def _add_snapshot(self, moment: int, snapshot: Snapshot) -> None:
+        now_ms = self._now_ms()
         for old in [number for number, one in self._moments.items() if one.until_ms < now_ms]:
             self._moments.pop(old).cancel_all()
         if len(self._moments) >= MOMENTS_MAX:
             raise Refused("OVERLOAD too many queries at once: try again later")
-        found = {
-            n: TableRows(held.table, held.snapshot_rows(asked.keys.get(n), vshards, now_ms))
-            for n, held in tables.items()
-        }
-        self._moments[asked.moment] = Snapshot(found, vshards, now_ms + asked.keep_ms, asked.dialect)
-        rows = [sum(part.size for part in found[number].parts) for number in asked.tables]
-        size = sum(count * tables[number].columns.row_bytes for number, count in zip(asked.tables, rows, strict=True))
-        for number, (keys, data) in asked.written.items():  # the leader of vShard 0 has the new rows
-            new = [MaskedRows(deserialize_table(data), None)] * (vshards[0] & 1)
-            found[number].parts[:] = tables[number].snapshot_rows(keys, vshards, now_ms, excludes=True) + new
-        return RowCounts(rows, ENGINE, size)
+        self._moments[moment] = snapshot
 
     def table_statistics(self, table: int, is_filled: bool = True) -> TableStats:
         """Returns a table's statistics. `is_filled` says that the worker has sent all rows. Raises Refused."""

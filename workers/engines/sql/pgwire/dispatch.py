@@ -67,6 +67,7 @@ class Dispatcher:
         """Sets how the next statement runs. A timeout of 0 selects the node's limit."""
         self.session.timeout_ms, self.session.mode = timeout_ms, mode
         self.session.is_read_write = not self._settings.read_only
+        self.session.snapshot_use = self._settings.snapshot_use
         self.session.set_isolation(isolation)
         if self._transaction != self._settings.transactions:
             self._transaction, self.session.now = self._settings.transactions, datetime.now(UTC)

@@ -18,6 +18,7 @@ from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.pgwire.constants import CONSTANT_SETTINGS
 from workers.engines.sql.session.known_settings import (
     CHANGEABLE,
+    DEFERRABLE,
     DURATION,
     FIXED,
     FORMATS,
@@ -28,6 +29,7 @@ from workers.engines.sql.session.known_settings import (
     is_neutral,
     validate_setting,
 )
+from workers.engines.sql.session.state import SnapshotUse
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import types, zones
 from workers.engines.sql.wire import Dialect
@@ -105,6 +107,13 @@ class SessionSettings:
     @property
     def read_only(self) -> bool:
         return self._transaction_mode(READ_ONLY) == "on"
+
+    @property
+    def snapshot_use(self) -> SnapshotUse:
+        """A block that the end of a savepoint could make writable again keeps no snapshot."""
+        if not (self._in_block and self.read_only) or any(saved.modes[READ_ONLY] != "on" for saved in self._saved[1:]):
+            return SnapshotUse.NEVER
+        return SnapshotUse.AT_FIRST_READ if self._transaction_mode(DEFERRABLE) == "on" else SnapshotUse.AT_FIRST_SCAN
 
     @property
     def isolation(self) -> Isolation:

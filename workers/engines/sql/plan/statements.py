@@ -30,6 +30,7 @@ NOT_SIMPLE = "a clause, an expression or a value is not simple"
 NO_INDEX = "no index serves its conditions"
 TOO_MANY = "its index finds too many rows"
 INDEXES_OFF = "enable_indexscan is off"
+ONE_SNAPSHOT = "the transaction reads one snapshot"
 KEEP_CHANGING = "its rows kept changing while they were read"
 
 

@@ -114,6 +114,7 @@ class QueryRows(NamedTuple):
     overlays: Mapping[str, UncommittedRows] = {}  # for the snapshot's tables, by name
     found: Mapping[int, dict[str, Texts]] = {}  # the rows of the other tables, by their numbers
     guard: Callable[[Hold], Awaitable[SnapshotSizes]] | None = None  # encloses the taking of the snapshot
+    holders: QueryParticipants | None = None  # they keep the transaction's snapshot, so that none is taken
 
 
 class Query:
@@ -169,6 +170,8 @@ class Query:
 
     async def _take_snapshots(self, rows: QueryRows) -> SnapshotSizes:
         kept = [read.table.number for read in rows.snapshot if read.table.is_kept_in_memory]
+        if rows.holders is not None:
+            return await self._peers.share_snapshots(rows.holders, kept, self._keep_ms, self._dialect)
         keys = {read.table.number: read.keys for read in rows.snapshot if read.keys is not None}
         scanned = {read.table.name: read.table.number for read in rows.snapshot if read.keys is None}
         is_small = sum(one.rows.nbytes + sum(map(len, one.keys)) for one in rows.overlays.values()) < PIECE_BYTES

@@ -31,6 +31,7 @@ from workers.engines.sql.wire import (
     RowCounts,
     Scan,
     Series,
+    ShareSnapshot,
     TakeSnapshot,
     Written,
 )
@@ -95,6 +96,21 @@ class QueryParticipants:
         told = await self._gather_replies(
             TakeSnapshot(self.moment, [*tables], keep_ms, ENGINE, dialect, keys, written), [], tables
         )
+        return self._note_snapshots(tables, told)
+
+    async def keep_snapshots(self, tables: Sequence[int], keep_ms: int) -> None:
+        """Takes snapshots for the queries of a transaction. Raises Refused."""
+        question = TakeSnapshot(self.moment, [*tables], keep_ms, ENGINE, is_kept=True)
+        self._note_snapshots(tables, await self._gather_replies(question, [], tables))
+
+    async def share_snapshots(
+        self, holders: QueryParticipants, tables: Sequence[int], keep_ms: int, dialect: Dialect
+    ) -> SnapshotSizes:
+        """Like `take_snapshots`, from those that a transaction keeps. Raises Refused."""
+        question = ShareSnapshot(self.moment, holders.moment, [*tables], keep_ms, dialect)
+        return self._note_snapshots(tables, await self._gather_replies(question, holders.places))
+
+    def _note_snapshots(self, tables: Sequence[int], told: list[PeerReply]) -> SnapshotSizes:
         self.places = [(one.node, one.worker) for one in told]
         answers = [decode(one.answer, RowCounts | list[int]) for one in told]
         counts = [one if isinstance(one, RowCounts) else RowCounts(one) for one in answers]

@@ -29,10 +29,11 @@ from workers.engines.sql.plan.aggregates import GROUPING_CLAUSES
 from workers.engines.sql.plan.by_index import Row
 from workers.engines.sql.plan.folding import BoundFolding
 from workers.engines.sql.plan.plans import BoundPlan
-from workers.engines.sql.plan.searches import IndexSearch
+from workers.engines.sql.plan.searches import IndexSearch, Search
 from workers.engines.sql.plan.selects import PlannedSelect, queried_tables
 from workers.engines.sql.plan.statements import (
     NO_SETBACKS,
+    ONE_SNAPSHOT,
     BoundsFolded,
     RowsChanged,
     Setbacks,
@@ -40,6 +41,7 @@ from workers.engines.sql.plan.statements import (
     TableRead,
     plan_compiled_select,
     plan_query,
+    plan_scans,
 )
 from workers.engines.sql.read.direct import direct_query
 from workers.engines.sql.read.locking_reads import RowLocker, Views, skipping_strength
@@ -47,6 +49,7 @@ from workers.engines.sql.read.selections import PlanReader
 from workers.engines.sql.run.execute import QUERIES_MAX, Hold, Query, QueryInputs, QueryRows
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.run.sequence_functions import SequenceCallBridge
+from workers.engines.sql.session.read_only_snapshot import ReadOnlySnapshot
 from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.session.time_limit import TimeLimit
 from workers.engines.sql.txn.fences import TableRedefined
@@ -91,6 +94,7 @@ class Queries:
         self._query: Query | None = None
         self._loading_s = 0.0  # how long its queries have waited for tables to be loaded
         self._selection_limit: Deadline | None = None
+        self._snapshot = ReadOnlySnapshot(state)
 
     def stop(self) -> None:
         if self._query is not None:
@@ -124,6 +128,8 @@ class Queries:
         state = self._state
         sources, names = queried_tables(statement)
         if not sources or not state.uses_indexes or (locker and "lockingClause" not in statement.fields):
+            return NO_SETBACKS
+        if self._snapshot.replaces_indexes:
             return NO_SETBACKS
         if state.explanation and state.explanation.needs_duckdb:
             return Setbacks("the options of EXPLAIN ask for its plan")
@@ -264,6 +270,8 @@ class Queries:
                     if scope.target is not None and scope.target not in query.tables():
                         raise TableRedefined(scope.target)
                     plan, reader = await self._plan_query(query, scope, setbacks)
+                    if await self._reads_one_snapshot(query, plan, visible.level, limit):
+                        return await self._run_in_snapshot(query)
                     guards_snapshot = setbacks.conflicts > 0 and visible.level >= levels.SQL_PREFIX_MARKS
                     found = await reader.fetch(plan, bool(scope.step and scope.step.locks), guards_snapshot)
                     if found and await self._state.visible_tables(names) != visible:
@@ -271,7 +279,9 @@ class Queries:
                     guard = partial(self._take_snapshot, plan, reader, scope.step, visible.level, limit)
                     overlays = self._state.transaction.uncommitted_overlays([read.table for read in plan.snapshot])
                     rows = QueryRows(plan.snapshot, overlays, found, guard)
-                    return await self._run_plan(query, plan, reader, rows, scope.step)
+                    result = await self._run_plan(query, plan, reader.searches, rows)
+                    await self._record_reads(plan, reader, scope.step)
+                    return result
             except TimeoutError:
                 raise SqlError(*TIMED_OUT) from None
             except (UnsupportedByPlan, RowsChanged) as error:
@@ -281,7 +291,9 @@ class Queries:
                     setbacks = setbacks._replace(conflicts=0)  # the indexes may yet find a quiet moment
                     self._loading_s += limit.note_progress(error.message)
                     continue
-                if isinstance(error, NotInMemory) and any(one.is_owned for one in visible.tables):
+                if isinstance(error, NotInMemory) and (
+                    any(one.is_owned for one in visible.tables) or self._snapshot.is_due(has_scan=True)
+                ):
                     self._loading_s += limit.note_progress(error.message)  # it counts the vShards that are left
                 if error.code == "42P01" and await self._state.has_new_table(names, visible):
                     continue
@@ -301,7 +313,7 @@ class Queries:
         self, query: Query, scope: QueryScope, setbacks: Setbacks
     ) -> tuple[StatementPlan, PlanReader]:
         tables = query.tables_by_name()
-        is_planned = tables and not (scope.is_definition or scope.keys)
+        is_planned = tables and not (scope.is_definition or scope.keys or self._snapshot.holders)
         statement = postgres.parse(split_explain(query.text)[1] if is_planned else "")
         bound = self._state.bind_plan(statement, query.inputs.parameters)
         if is_planned:
@@ -314,6 +326,21 @@ class Queries:
             reads = [TableRead(table, scope.keys.get(table.number), reason) for table in query.tables()]
             plan = StatementPlan(snapshot=reads, reason=setbacks.reason)
         return plan, self._state.plan_reader(bound.frame)
+
+    async def _reads_one_snapshot(self, query: Query, plan: StatementPlan, level: int, limit: TimeLimit) -> bool:
+        """Whether the query must read the snapshot of its transaction, which is taken now if it is due."""
+        has_scan = any(read.keys is None and read.table.is_kept_in_memory for read in plan.snapshot)
+        if self._snapshot.is_due(has_scan) and query.tables():
+            await self._snapshot.take(level, query.tables(), limit)
+        return self._snapshot.holders is not None
+
+    async def _run_in_snapshot(self, query: Query) -> pa.Table:
+        tables = query.tables()
+        self._snapshot.require_tables(tables)
+        plan = plan_scans(tables, ONE_SNAPSHOT)
+        result = await self._run_plan(query, plan, [], QueryRows(plan.snapshot, holders=self._snapshot.holders))
+        await self._snapshot.verify_series(tables)
+        return result
 
     async def _fold_bounds(
         self, query: Query, statement: postgres.Statement, bound: BoundPlan
@@ -350,24 +377,25 @@ class Queries:
             await reader.add_to_transaction(verifies=step is None)
         return held
 
-    async def _run_plan(
-        self, query: Query, plan: StatementPlan, reader: PlanReader, rows: QueryRows, step: StatementStep | None
-    ) -> pa.Table:
+    async def _run_plan(self, query: Query, plan: StatementPlan, searches: list[Search], rows: QueryRows) -> pa.Table:
         state = self._state
         try:
             result = await self._run_query(query, partial(query.run, rows, None if state.explanation else state.take))
         except NotInMemory:
-            state.note_plan(plan, reader.searches)
+            state.note_plan(plan, searches)
             raise
         if state.explanation and split_explain(query.text)[0]:
             state.explanation.rows[:0] = zip(*result.to_pydict().values(), strict=True)
-        state.note_plan(plan, reader.searches)
+        state.note_plan(plan, searches)
+        return result
+
+    async def _record_reads(self, plan: StatementPlan, reader: PlanReader, step: StatementStep | None) -> None:
+        state = self._state
         if step and step.locks:
             step.locked |= reader.marks
             state.transaction.rely_on_definitions(table for table, _, _ in reader.reads)
         if state.transaction.is_isolated and not all(read.table.is_kept_in_memory for read in plan.snapshot):
             await state.transaction.verify_reads()
-        return result
 
     async def _run_query(self, query: Query, work: Callable[[], T]) -> T:
         self._state.check_cancelled()

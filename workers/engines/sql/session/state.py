@@ -50,6 +50,14 @@ class CommitMode(Enum):
     REFUSED = auto()  # the SQL command cannot hold writes until a COMMIT
 
 
+class SnapshotUse(Enum):
+    """When a transaction takes a snapshot for all its queries (read_only_snapshot.py)."""
+
+    NEVER = auto()
+    AT_FIRST_SCAN = auto()  # READ ONLY
+    AT_FIRST_READ = auto()  # READ ONLY, DEFERRABLE
+
+
 REFUSALS = {
     CommitMode.READ_ONLY: ("25006", "cannot write in a read-only transaction"),
     CommitMode.REFUSED: ("0A000", "the SQL command cannot write between BEGIN and COMMIT", "use the PostgreSQL port"),
@@ -105,6 +113,7 @@ class SessionState:
         self.timeout_ms = 0  # the client's statement timeout, or 0 for the node's
         self.mode = CommitMode.AT_ONCE
         self.is_read_write = False  # the transaction may write, even while a query runs in CommitMode.READ_ONLY
+        self.snapshot_use = SnapshotUse.NEVER
         self.skips_foreign_keys = False  # session_replication_role = replica
         self.uses_indexes = True  # enable_indexscan
         self.way = Way.COMPILED  # the most costly one of the running statement

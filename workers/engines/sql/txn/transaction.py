@@ -93,8 +93,8 @@ class StaleRead(SqlError):
 class ReadsInvalidated(SqlError):
     """Something has changed that an earlier query read. Repeating the running query does not help."""
 
-    def __init__(self) -> None:
-        super().__init__(*CONFLICT)
+    def __init__(self, reason: str = "") -> None:
+        super().__init__(*(CONFLICT[0], reason, "begin the transaction again") if reason else CONFLICT)
 
 
 class ForeignKeyChange(NamedTuple):
@@ -170,6 +170,7 @@ class Transaction:
         self.isolation = Isolation.READ_COMMITTED
         self.is_one_statement = False  # the commit follows at once, so no constraint needs to be deferred
         self.last_values: dict[str, int] = {}  # for currval, by the sequence's identity; "" is for lastval
+        self.at_end: Callable[[], None] | None = None  # is called once, when the current transaction ends
         # Must be set before a step defers a reference.
         self.check_references: Callable[[StatementStep, list[ForeignKeyChange]], Awaitable[None]]
         self._forget_reads()
@@ -621,6 +622,9 @@ class Transaction:
         self._forget_reads()
         self._forget_steps()
         self.keys.release()
+        if self.at_end is not None:
+            self.at_end()
+            self.at_end = None
 
     def _build_commit_commands(self, steps: list[StatementStep]) -> list[Command]:
         lasts = {key: step.sequences[key] for key, step in self._restarts.items()}

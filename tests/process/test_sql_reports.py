@@ -1,0 +1,114 @@
+"""A READ ONLY transaction above READ COMMITTED reads one snapshot beside writers."""
+
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+
+from tests.process.node import PATIENT, Node
+from tests.process.test_postgresql import connected
+
+pytestmark = pytest.mark.process
+
+REPORT = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
+MOVE = "UPDATE tills SET cents = cents - 1 WHERE id = 7; UPDATE safes SET cents = cents + 1 WHERE id = 7"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with Node(tmp_path_factory.mktemp("node"), PATIENT, workers=2) as running:
+        running.settings["sql.port"] = running.port + 9
+        yield running.start()
+
+
+@pytest.fixture
+def writer(node):
+    with connected(node) as client:
+        client.execute("DROP TABLE IF EXISTS tills, safes, later")
+        for name in ("tills", "safes"):
+            client.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, cents int)")
+            client.execute(f"INSERT INTO {name} SELECT n, 100 FROM generate_series(1, 50) n")
+        yield client
+
+
+@pytest.fixture
+def reader(node, writer):
+    with connected(node) as client:
+        yield client
+
+
+def value(client, query):
+    return client.execute(query).fetchone()[0]
+
+
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+def test_all_queries_after_a_scan_see_its_state(reader, writer, level):
+    for moved in (0, 1):
+        reader.execute(f"BEGIN ISOLATION LEVEL {level}, READ ONLY")
+        assert value(reader, "SELECT cents FROM tills WHERE id = 1") == 100
+        assert value(reader, "SELECT sum(cents) FROM tills") == 5000 - moved
+        writer.execute(MOVE)
+        writer.execute("UPDATE tills SET cents = 0 WHERE id = 1; INSERT INTO safes VALUES (51, 1)")
+        reader.execute("SAVEPOINT s; ROLLBACK TO s")
+        assert value(reader, "SELECT sum(cents) FROM safes") == 5000 + moved
+        assert value(reader, "SELECT cents FROM tills WHERE id = 7") == 100 - moved
+        assert value(reader, "SELECT sum(t.cents + s.cents) FROM tills t FULL JOIN safes s USING (id)") == 10_000
+        with reader.cursor().copy("COPY safes TO STDOUT") as copy:
+            assert len([*copy]) == 50
+        assert "one snapshot" in str(reader.execute("EXPLAIN SELECT * FROM tills WHERE id = 7").fetchall())
+        reader.execute("COMMIT")
+        writer.execute("UPDATE tills SET cents = 100 WHERE id = 1; DELETE FROM safes WHERE id = 51")
+
+
+def test_reads_by_key_take_no_snapshot_and_must_agree_with_a_later_one(reader, writer):
+    reader.execute(REPORT)
+    assert "Index Scan" in str(reader.execute("EXPLAIN SELECT * FROM tills WHERE id = 7").fetchall())
+    assert value(reader, "SELECT cents FROM tills WHERE id = 7") == 100
+    writer.execute(MOVE)
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        reader.execute("SELECT sum(cents) FROM safes")
+
+
+def test_deferrable_takes_the_snapshot_at_a_read_by_key(reader, writer):
+    reader.execute(f"{REPORT}, DEFERRABLE")
+    assert value(reader, "SELECT cents FROM tills WHERE id = 7") == 100
+    writer.execute(MOVE)
+    assert value(reader, "SELECT cents FROM safes WHERE id = 7") == 100
+
+
+def test_a_transaction_that_wrote_or_can_write_again_sees_its_rows(reader):
+    reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT s; SET TRANSACTION READ ONLY")
+    assert value(reader, "SELECT sum(cents) FROM tills") == 5000
+    reader.execute("ROLLBACK TO s; RELEASE s; DELETE FROM tills WHERE id = 1; SET TRANSACTION READ ONLY")
+    assert value(reader, "SELECT sum(cents) FROM tills") == 4900
+
+
+@pytest.mark.parametrize(
+    ("change", "table"), [("ALTER TABLE safes ADD note text", "safes"), ("CREATE TABLE later (id int)", "later")]
+)
+def test_a_table_with_a_newer_definition_is_refused(reader, writer, change, table):
+    reader.execute(f"{REPORT}; SELECT sum(cents) FROM tills")
+    writer.execute(change)
+    with pytest.raises(psycopg.errors.SerializationFailure, match=f'"{table}" was created or changed'):
+        reader.execute(f"SELECT * FROM {table}")
+
+
+def test_open_ddl_holds_up_no_report_on_other_tables_and_shows_no_rows(reader, writer):
+    writer.execute("BEGIN; ALTER TABLE safes ADD note text; DELETE FROM safes; CREATE INDEX ON safes (cents)")
+    reader.execute(REPORT)
+    assert value(reader, "SELECT sum(cents) FROM tills") == 5000
+    writer.execute("ROLLBACK")
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        reader.execute("SELECT sum(cents) FROM safes")
+
+
+def test_time_series_must_not_have_changed_since_the_snapshot(node, reader, writer):
+    with node.client() as redis:
+        redis.execute_command("TS.ADD", "heat:1", 1, 20)
+        writer.execute("CREATE TABLE heat (room text) WITH (prefix = 'heat:', type = 'series')")
+        reader.execute(f"{REPORT}; SELECT sum(cents) FROM tills")
+        writer.execute(MOVE)
+        assert value(reader, "SELECT count(*) FROM heat") == 1
+        redis.execute_command("TS.ADD", "heat:1", 2, 21)
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        reader.execute("SELECT count(*) FROM heat")
