@@ -480,10 +480,10 @@ def check_blocks_survive(connect, end_marks):
 
 
 def overflow_watch_table(node):
-    """The node has two workers, each of which forgets all marks when it has 65,536."""
+    """The node has two workers, each of which keeps at most 131,072 marks."""
     with Connection(node.port, 60) as link:
         for tag in "a", "b":
-            for at in range(0, 66_000, 1000):
+            for at in range(0, 132_000, 1000):
                 watch = ("WATCH", *(f"{{{tag}}}{number}" for number in range(at, at + 1000)))
                 assert link.pipeline([watch, ("UNWATCH",)]) == [link.call("UNWATCH")] * 2
 

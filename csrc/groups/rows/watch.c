@@ -1,4 +1,4 @@
-/* watch.c: see watch.h. Open addressing by the key's hash; the table is at most half full. */
+/* watch.c: see watch.h. Open addressing by the key's hash; each set is at most half full. */
 #include "groups/rows/watch.h"
 
 #include "base/database.h"
@@ -7,7 +7,6 @@
 #include <string.h>
 
 #define CAP_MIN 256
-#define CAP_MAX 131072
 
 void watch_init(watch_table *t, uint64_t first)
 {
@@ -16,7 +15,11 @@ void watch_init(watch_table *t, uint64_t first)
         t->voided[v] = t->flushed[v] = first;
 }
 
-void watch_free(watch_table *t) { free(t->entries); }
+void watch_free(watch_table *t)
+{
+    free(t->recent.entries);
+    free(t->older.entries);
+}
 
 static uint64_t nonzero_key_hash(const nd_arg *key)
 {
@@ -48,36 +51,80 @@ static watched parse_watch_target(uint32_t vshard, const nd_arg *name)
     return (watched){hash_of_prefix(vshard, tag_end + 1, len), 1ull << len};
 }
 
-/* Returns the entry with this hash, or the free entry where it would be inserted. */
-static watch_entry *find_entry(const watch_table *t, uint64_t hash)
+/* Returns the entry with this hash, or the free entry where it would be inserted. The set must have room. */
+static watch_entry *find_slot(const watch_set *s, uint64_t hash)
 {
-    for (uint32_t i = (uint32_t)hash & (t->cap - 1);; i = (i + 1) & (t->cap - 1)) {
-        watch_entry *e = &t->entries[i];
+    for (uint32_t i = (uint32_t)hash & (s->cap - 1);; i = (i + 1) & (s->cap - 1)) {
+        watch_entry *e = &s->entries[i];
         if (e->key == hash || e->key == 0)
             return e;
     }
 }
 
-static void grow_table(watch_table *t)
+static watch_entry *find_entry(const watch_set *s, uint64_t hash)
 {
-    watch_table bigger = {.cap = t->cap ? t->cap * 2 : CAP_MIN};
-    bigger.entries = calloc(bigger.cap, sizeof *bigger.entries);
-    ND_ASSERT(bigger.entries);
-    for (uint32_t i = 0; i < t->cap; i++)
-        if (t->entries[i].key)
-            *find_entry(&bigger, t->entries[i].key) = t->entries[i];
-    free(t->entries);
-    t->entries = bigger.entries;
-    t->cap = bigger.cap;
+    watch_entry *e = s->n ? find_slot(s, hash) : NULL;
+    return e && e->key ? e : NULL;
 }
 
-/* Empties the table. WATCH versions are never reused, so all earlier watches become invalid. */
-static void clear_table(watch_table *t)
+static void grow_set(watch_set *s)
 {
-    if (t->n)
-        memset(t->entries, 0, t->cap * sizeof *t->entries);
-    t->n = 0;
-    t->prefix_lengths = 0;
+    watch_set bigger = {.n = s->n, .cap = s->cap ? s->cap * 2 : CAP_MIN};
+    bigger.entries = calloc(bigger.cap, sizeof *bigger.entries);
+    ND_ASSERT(bigger.entries);
+    for (uint32_t i = 0; i < s->cap; i++)
+        if (s->entries[i].key)
+            *find_slot(&bigger, s->entries[i].key) = s->entries[i];
+    free(s->entries);
+    *s = bigger;
+}
+
+/* Removes an entry, and moves later ones of its run into the gap, so that they can still be found. */
+static void remove_entry(watch_table *t, watch_set *s, const watch_entry *e)
+{
+    const uint32_t mask = s->cap - 1;
+    uint32_t gap = (uint32_t)(e - s->entries);
+    for (uint32_t i = (gap + 1) & mask; s->entries[i].key; i = (i + 1) & mask) {
+        if (((i - (uint32_t)s->entries[i].key) & mask) >= ((i - gap) & mask)) {
+            s->entries[gap] = s->entries[i];
+            gap = i;
+        }
+    }
+    s->entries[gap] = (watch_entry){0};
+    s->n--;
+    t->n--;
+}
+
+/* Adds an entry to the recent set. If that is full, it replaces the older set, whose marks end. */
+static watch_entry *add_entry(watch_table *t, watch_entry entry)
+{
+    if (t->recent.n == WATCH_KEYS_KEPT) {
+        t->n -= t->older.n;
+        free(t->older.entries);
+        t->older = t->recent;
+        t->recent = (watch_set){0};
+    }
+    if (2 * t->recent.n >= t->recent.cap)
+        grow_set(&t->recent);
+    watch_entry *e = find_slot(&t->recent, entry.key);
+    *e = entry;
+    t->recent.n++;
+    t->n++;
+    return e;
+}
+
+/* Returns the hash's entry in the recent set, where it is moved or created if necessary. */
+static watch_entry *make_recent(watch_table *t, uint64_t hash)
+{
+    watch_entry *e = find_entry(&t->recent, hash);
+    if (e)
+        return e;
+    e = find_entry(&t->older, hash);
+    if (!e)
+        return add_entry(t, (watch_entry){hash, ++t->last});
+    const watch_entry moved = *e;
+    remove_entry(t, &t->older, e);
+    return add_entry(t, moved);
 }
 
 void watch_on_vshard_flush(watch_table *t, uint32_t vshard) { t->flushed[vshard] = t->last; }
@@ -93,36 +140,36 @@ static bool is_invalidated(const watch_table *t, uint32_t vshard, const watched 
 
 uint64_t watch_current_version(watch_table *t, uint32_t vshard, const nd_arg *key)
 {
-    if (2 * t->n >= CAP_MAX)
-        clear_table(t);
-    if (2 * t->n >= t->cap)
-        grow_table(t);
     const watched w = parse_watch_target(vshard, key);
-    watch_entry *e = find_entry(t, w.hash);
+    watch_entry *e = make_recent(t, w.hash);
     t->prefix_lengths |= w.length_bit;
-    if (e->key == 0) {
-        *e = (watch_entry){w.hash, ++t->last};
-        t->n++;
-    } else if (is_invalidated(t, vshard, &w, e->mark)) {
+    if (is_invalidated(t, vshard, &w, e->mark))
         e->mark = ++t->last;
-    }
     return e->mark;
 }
 
 bool watch_is_unchanged(const watch_table *t, uint32_t vshard, const nd_arg *key, uint64_t mark)
 {
     const watched w = parse_watch_target(vshard, key);
-    return t->n && find_entry(t, w.hash)->mark == mark && !is_invalidated(t, vshard, &w, mark);
+    const watch_entry *e = find_entry(&t->recent, w.hash);
+    if (!e)
+        e = find_entry(&t->older, w.hash);
+    return e && e->mark == mark && !is_invalidated(t, vshard, &w, mark);
 }
 
-static void bump_version(watch_table *t, uint64_t hash)
+/* Marks are never reused, so an entry whose mark has ended is of no further use. */
+static void end_mark(watch_table *t, uint64_t hash)
 {
-    watch_entry *e = find_entry(t, hash);
-    if (e->key)
-        e->mark = ++t->last;
+    const watch_entry *e;
+    if ((e = find_entry(&t->recent, hash)))
+        remove_entry(t, &t->recent, e);
+    else if ((e = find_entry(&t->older, hash)))
+        remove_entry(t, &t->older, e);
+    if (!t->n)
+        t->prefix_lengths = 0;
 }
 
-void watch_on_key_change(watch_table *t, const nd_arg *key) { bump_version(t, nonzero_key_hash(key)); }
+void watch_on_key_change(watch_table *t, const nd_arg *key) { end_mark(t, nonzero_key_hash(key)); }
 
 void watch_prefixes_changed(watch_table *t, uint32_t vshard, const nd_arg *key)
 {
@@ -131,7 +178,7 @@ void watch_prefixes_changed(watch_table *t, uint32_t vshard, const nd_arg *key)
     for (uint64_t lengths = t->prefix_lengths; lengths; lengths &= lengths - 1) {
         const uint32_t len = (uint32_t)__builtin_ctzll(lengths);
         if (len <= key->len)
-            bump_version(t, hash_of_prefix(vshard, key->ptr, len));
+            end_mark(t, hash_of_prefix(vshard, key->ptr, len));
     }
 }
 

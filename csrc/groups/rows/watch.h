@@ -1,9 +1,9 @@
 /* watch.h: WATCH: tracks whether watched keys have changed, at the worker that owns them.
  *
- * From its first WATCH on, a key has a version number, called its mark. WATCH records the current mark, which stays
- * valid until a write changes the key. There is no state per client, so a disconnect needs no cleanup. When too many
- * keys are tracked, all are forgotten and earlier marks become invalid: their transactions fail as if the keys had
- * changed, and clients retry them.
+ * WATCH gives a key a version number, called its mark, which stays valid until a write changes the key. The key is then
+ * forgotten. There is no state per client, so a disconnect needs no cleanup, but the table cannot tell which of the
+ * unchanged keys are still watched. It keeps at least the WATCH_KEYS_KEPT that were watched last. The marks of others
+ * may end: their transactions fail as if the keys had changed, and clients retry them.
  *
  * From apply level (log format version) 9 on, a key prefix can be watched in one vShard (key partition), through a
  * special key name that only sidecar processes may use:
@@ -18,6 +18,7 @@
 #include "base/nd.h"
 #include "engine/engine.h"
 
+#define WATCH_KEYS_KEPT 65536
 #define WATCH_PREFIX_MARK 65
 #define WATCH_PREFIX_BYTES 63 /* longer prefixes are truncated to this length */
 
@@ -25,13 +26,18 @@ typedef struct watch_entry {
     uint64_t key, mark; /* the key's hash (0 in a free entry), and its current WATCH version */
 } watch_entry;
 
-typedef struct watch_table {
+typedef struct watch_set {
     watch_entry *entries;
     uint32_t n, cap;
+} watch_set;
+
+typedef struct watch_table {
+    watch_set recent, older;      /* a key is in at most one of them, and WATCH moves it to `recent` */
+    uint32_t n;                   /* the entries of both */
     uint64_t last;                /* the newest WATCH version issued */
     uint64_t voided[ND_VSHARDS];  /* by vShard: WATCH versions of keys up to this value are invalid */
     uint64_t flushed[ND_VSHARDS]; /* by vShard: WATCH versions of prefixes up to this value are invalid */
-    uint64_t prefix_lengths;      /* bit n is set if a prefix of length n is watched */
+    uint64_t prefix_lengths;      /* bit n is set if a prefix of length n may be watched */
 } watch_table;
 
 /* Initializes the table. `first`, the initial WATCH version, must be random, so that versions from other tables are not
