@@ -31,9 +31,10 @@ class Feature(IntEnum):
     instead."""
 
     BULK_RESUME = 0
+    HANDOVER = 1  # a new session can take over from one in use: transport/handover.py
 
 
-FEATURES = 1 << Feature.BULK_RESUME
+FEATURES = 1 << Feature.BULK_RESUME | 1 << Feature.HANDOVER
 
 
 class CloseReason(IntEnum):
@@ -76,6 +77,7 @@ class Hello(Struct, frozen=True, gc=False, array_like=True):
     to_lane: Process  # the lane that it wants to reach
     bulk: bool  # only older versions open such a connection: transport/legacy_bulk.py
     software: str = ""
+    takes_over: bool = False  # this session continues the one that the sender has in use
 
 
 class Refusal(Struct, frozen=True, gc=False):
@@ -106,7 +108,7 @@ class LocalIdentity(Struct, frozen=True, gc=False):
     version_min: int = VERSION_MIN
     version_max: int = VERSION_MAX
 
-    def hello(self, to_lane: Process, bulk: bool = False) -> Hello:
+    def hello(self, to_lane: Process, bulk: bool = False, takes_over: bool = False) -> Hello:
         return Hello(
             magic=MAGIC,
             version_min=self.version_min,
@@ -121,6 +123,7 @@ class LocalIdentity(Struct, frozen=True, gc=False):
             to_lane=to_lane,
             bulk=bulk,
             software=self.software,
+            takes_over=takes_over,
         )
 
 

@@ -30,12 +30,19 @@ class Dialler:
         """Dials an address once, without knowing which node is there. The session is kept if that node has none yet."""
         self._start_dial(PeerProcessKey(ANYONE, lane), address)
 
+    def dial_successor(self, key: PeerProcessKey, address: Address) -> int:
+        """Dials a lane that has a session, and returns the new link."""
+        return self._start_dial(key, address)
+
+    def is_dialling(self, key: PeerProcessKey) -> bool:
+        return key in self.pending.values()
+
     def due_us(self, lane: PeerProcess) -> int | None:
         return lane.backoff.due_us() if lane.address is not None and lane.link is None else None
 
     def dial(self, lane: PeerProcess, now: int) -> None:
         due, key = self.due_us(lane), PeerProcessKey(lane.peer, lane.lane)
-        if due is None or due > now or lane.address is None or key in self.pending.values():
+        if due is None or due > now or lane.address is None or self.is_dialling(key):
             return
         lane.backoff.on_dial_started()
         self._start_dial(key, lane.address)
@@ -49,8 +56,9 @@ class Dialler:
             lane.breaker.unreachable(now)
         self._schedule.wake_at(lane.backoff.due_us())  # needed even if a session came and went during this dial
 
-    def _start_dial(self, key: PeerProcessKey, address: Address) -> None:
+    def _start_dial(self, key: PeerProcessKey, address: Address) -> int:
         link = self.new_link()
         self.pending[link] = key
         self._stats.dials += 1
         self._links.dial(link, address, key.peer)
+        return link

@@ -35,20 +35,27 @@ class AcceptedGreeting(NamedTuple):
 class Handshaker:
     """Builds and validates the greetings of one hub."""
 
-    def __init__(self, local: LocalIdentity, registry: ConnectionRegistry, links: ConnectionSet) -> None:
+    def __init__(
+        self,
+        local: LocalIdentity,
+        registry: ConnectionRegistry,
+        links: ConnectionSet,
+        is_dialling: Callable[[PeerProcessKey], bool],
+    ) -> None:
         # An extra check of each peer and its address, for an owner that knows who is alive without a connection.
         self.check_peer: Callable[[Hello, Address], Refusal | None] = lambda peer, source: None
         self._local, self._registry, self._links = local, registry, links
+        self._is_dialling = is_dialling
         self._early: dict[int, list[tuple[Kind, bytes]]] = {}
 
-    def hello(self, key: PeerProcessKey) -> Frame:
+    def hello(self, key: PeerProcessKey, takes_over: bool) -> Frame:
         """Returns the first frame of a connection that we dialled."""
-        body = hello.encode(self._local.hello(key.lane))
+        body = hello.encode(self._local.hello(key.lane, takes_over=takes_over))
         return Frame(Type.HELLO, Flag.REQUEST, Kind.CONTROL, GREETING_ID, 0, body)
 
-    def reply_to_hello(self, peer: Hello) -> Frame:
+    def reply_to_hello(self, peer: Hello, takes_over: bool) -> Frame:
         """Returns the reply to a peer's HELLO."""
-        body = hello.encode(self._local.hello(peer.lane, peer.bulk))
+        body = hello.encode(self._local.hello(peer.lane, peer.bulk, takes_over))
         return Frame(Type.WELCOME, Flag.REPLY, Kind.CONTROL, GREETING_ID, 0, body)
 
     def buffer_early_data(self, link: int, kind: Kind, data: bytes) -> None:
@@ -82,6 +89,11 @@ class Handshaker:
         if refusal := self._refuse_duplicate_identity(session, peer, key, now_us):
             return refusal
         start = ProcessStart(peer.generation, peer.nonce)
+        if peer.takes_over and self._registry.active(key) is not None and self._registry.is_latest(key, start):
+            if not session.dialled and self._local.node_id < key.peer and self._is_dialling(key):
+                return Refusal(CloseReason.GOODBYE, "this side is replacing the session already")
+            succession = self._registry.admit_successor(key, session.link, session.dialled, now_us)
+            return AcceptedGreeting(peer, key, version, succession)
         admission = self._registry.admit(key, start, session.link, session.dialled, now_us)
         return admission if isinstance(admission, Refusal) else AcceptedGreeting(peer, key, version, admission)
 

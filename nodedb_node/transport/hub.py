@@ -82,7 +82,7 @@ class PeerTransport:
         if found is not None:
             found.address = None
             if found.link is not None:
-                self.sessions.retire_session_for_replacement(found.link)
+                self.sessions.retire_session(found.link)
             self.sessions.drop_unused_lane(found)
 
     def forget(self, peer: NodeId) -> None:

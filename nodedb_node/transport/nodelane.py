@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from nodedb_node.transport.services import RequestDispatcher
 
 RETRY_S = 5.0
+SUCCESSORS_AWAITED_S = 60.0  # then a peer that cannot be dialled loses its session, and must dial itself
 NEW_NODE_US = 60_000_000  # a node that has run for longer is not stopped as a copy: the peer may be the copy
 IMPORT_TURN_S = 0.0003
 
@@ -232,9 +233,7 @@ class ProcessTransport:
             if self.credentials.own().certificate != shown:
                 self._renew_at = time.monotonic() + SESSIONS_RENEWED_S
             if time.monotonic() >= self._renew_at:
-                self._renew_at = float("inf")
-                if replaced := endpoint.renew_sessions():
-                    log.info("sessions are opened anew with the new certificate", sessions=replaced)
+                self._renew_sessions(endpoint)
             self._reload_error = ""
         except (OSError, StartError, ValueError) as error:
             if str(error) != self._reload_error:  # retried every second, but logged once per reason
@@ -250,6 +249,11 @@ class ProcessTransport:
         if self._stale or (transfers, tcp_lanes) != (self._transfers, self._tcp_lanes):
             self._stale, self._transfers, self._tcp_lanes = False, transfers, tcp_lanes
             self._publish_status(endpoint)
+
+    def _renew_sessions(self, endpoint: Endpoint) -> None:
+        if not endpoint.renew_sessions(by_force=time.monotonic() >= self._renew_at + SUCCESSORS_AWAITED_S):
+            self._renew_at = float("inf")
+            log.info("all sessions use the new certificate")
 
     def _stop_if_outdated(self, reason: str) -> None:
         """Stops a newly started node whose directory was rolled back. The directory is marked, because further starts

@@ -219,14 +219,15 @@ class Endpoint:
         self.schedule_turn()
         return ended
 
-    def renew_sessions(self) -> int:
-        """Drains the sessions that were opened with our previous certificate, which peers will soon refuse, and returns
-        their number. They are redialled, and no reply is lost."""
+    def renew_sessions(self, by_force: bool = False) -> int:
+        """Starts to replace the sessions that were opened with our previous certificate, which peers will soon refuse,
+        and returns their number. Call it until that is 0. `by_force` drains them without waiting for successors."""
         self._present_certificate()
         current = self._credentials.own().certificate
-        older = [conn for conn in self.connections() if conn.shown != current]
-        for conn in older:
-            self.hub.sessions.retire_session_for_replacement(conn.link)
+        sessions = self.hub.sessions
+        older = [conn.link for conn in self.connections() if conn.shown != current and sessions.is_in_use(conn.link)]
+        for link in older:
+            (sessions.retire_session if by_force else sessions.replace_session)(link)
         self.schedule_turn()
         return len(older)
 

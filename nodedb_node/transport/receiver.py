@@ -15,7 +15,7 @@ from nodedb_node.rpc.frame import MESSAGE_BYTES_MAX, BadBytes, Flag, Frame, Fram
 from nodedb_node.rpc.hello import CloseReason
 from nodedb_node.rpc.messages import BULK_TYPES, Type
 from nodedb_node.rpc.status import AnyStatus, Internal, OutcomeUnknown, Overloaded
-from nodedb_node.transport import legacy_bulk
+from nodedb_node.transport import handover, legacy_bulk
 from nodedb_node.transport.interface import Answer, ReceivedMessage, Spoofed, TransportHandlers
 from nodedb_node.transport.lane import FlushSchedule, PeerProcessTable, TransportStats
 from nodedb_node.transport.queues import FULL_RETRY_MS, REPLY_RESERVE_BYTES, PendingCalls, QueuedFrame
@@ -77,6 +77,9 @@ class FrameReceiver:
         reader = session.reader(kind)
         if reader is None:
             raise FrameError(f"class {kind.name} has no place on this connection")
+        if kind in session.held.by_class:
+            session.held.add(kind, data)
+            return
         frames, begun = reader.feed(data), reader.waiting_bytes > 0
         if begun != (kind in session.begun):
             self._set_partial_message_flag(session, kind, begun)
@@ -99,7 +102,10 @@ class FrameReceiver:
 
     def _dispatch_frame(self, session: Session, frame: Frame) -> None:
         flags = frame.flags
-        if frame.type <= FAREWELL:
+        if frame.type <= FAREWELL and handover.is_marker(frame):
+            if successor := self._sessions.on_marker(session, frame.kind):
+                self.on_data(successor.link, frame.kind, bytes(successor.held.by_class.pop(frame.kind)))
+        elif frame.type <= FAREWELL:
             self._sessions.on_goodbye(session, frame)
         elif session.bulk:
             self._stats.bulk_bytes_in += len(frame.body)

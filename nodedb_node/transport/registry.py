@@ -4,7 +4,7 @@ Invariant: at most one session per lane is used for sending. A start of a proces
 generations only grow. A newer start replaces an older one, unless the older one is still connected from another
 address: then the newer one runs on a copy of the data directory, and is refused. So is a second nonce of one
 generation. When both sides dial at once, both keep the connection that the smaller node id dialled. A peer
-that dials much later has lost that connection, so its new one wins.
+that dials much later has lost that connection, so its new one wins, unless it asks for a handover (handover.py).
 """
 
 from __future__ import annotations
@@ -37,12 +37,14 @@ class ProcessStart(Struct, frozen=True, gc=False):
 class Admission(Struct, frozen=True):
     """The link is accepted as a session. `close` has the links of earlier starts, with the reason, and `drain` the
     duplicate links of the same start. If `active` is false, this link is the duplicate and must be drained itself.
-    `abandoned` is the link that the peer has given up, with whatever was under way on it."""
+    `abandoned` is the link that the peer has given up, with whatever was under way on it. `continued` is the link that
+    this one takes over from."""
 
     close: tuple[tuple[int, CloseReason], ...] = ()
     drain: tuple[int, ...] = ()
     active: bool = True
     abandoned: int | None = None
+    continued: int | None = None
 
 
 class ConnectionRegistry:
@@ -72,6 +74,12 @@ class ConnectionRegistry:
             close = ((self._links.pop(key)[0], CloseReason.REPLACED),)
         self._starts[key] = start
         return self._choose_active_link(key, link, dialled, close, now_us)
+
+    def admit_successor(self, key: PeerProcessKey, link: int, dialled: bool, now_us: int) -> Admission:
+        """Registers a connection that takes over from the lane's active link, which the same start holds."""
+        continued = self._links[key][0]
+        self._links[key] = (link, dialled, now_us)
+        return Admission(continued=continued)
 
     def holder(self, key: PeerProcessKey, start: ProcessStart) -> int | None:
         """Returns the link of another process that holds the lane, and that `start` would compete with."""

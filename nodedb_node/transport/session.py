@@ -10,6 +10,7 @@ from enum import Enum, auto
 
 from nodedb_node.ids import NodeId
 from nodedb_node.rpc.frame import GREETING_LIMITS, FrameReader, Kind
+from nodedb_node.transport.handover import CLASSES, HeldData
 from nodedb_node.transport.registry import GREETING_US, PeerProcessKey
 
 DRAIN_US = 5_000_000  # the time limit for the pending requests of a draining session
@@ -65,6 +66,11 @@ class Session:
         self.generation = 0
         self.version = 0
         self.software = ""
+        self.can_hand_over = False  # the peer has Feature.HANDOVER
+        self.successor = 0  # the link that was dialled to take over from this one, or that has done so
+        self.handed_over = False
+        self.ended_classes: set[Kind] = set()  # those whose marker has come
+        self.held = HeldData()
         self.sent_goaway = False
         self.received_goaway = False
         self.sent_farewell = False
@@ -88,9 +94,15 @@ class Session:
         return True
 
     @property
+    def awaits_markers(self) -> bool:
+        """Whether messages may still come that precede those of the successor."""
+        return self.handed_over and len(self.ended_classes) < len(CLASSES)
+
+    @property
     def may_send_farewell(self) -> bool:
         """Whether FAREWELL is due as soon as our own calls on this session are answered."""
-        return self.state is SessionState.DRAINING and self.sent_goaway and not self.sent_farewell
+        is_due = self.state is SessionState.DRAINING and self.sent_goaway and not self.awaits_markers
+        return is_due and not self.sent_farewell
 
     @property
     def drained(self) -> bool:

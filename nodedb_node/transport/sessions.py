@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterable
 
 from nodedb_node.ids import NodeId
 from nodedb_node.rpc.frame import Flag, Frame, FrameError, Kind
-from nodedb_node.rpc.hello import ANY_LANE, ANYONE, CloseReason, LocalIdentity, Refusal
+from nodedb_node.rpc.hello import ANY_LANE, ANYONE, CloseReason, Feature, LocalIdentity, Refusal
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus, OutcomeUnknown
+from nodedb_node.transport import handover
 from nodedb_node.transport.answers import RequestDeduplicator
 from nodedb_node.transport.dialler import Dialler
 from nodedb_node.transport.greetings import AcceptedGreeting, Handshaker
@@ -48,7 +49,7 @@ class SessionManager:
         self.draining = False
         self.answers = RequestDeduplicator()
         self._registry = ConnectionRegistry(local.node_id)
-        self.greetings = Handshaker(local, self._registry, links)
+        self.greetings = Handshaker(local, self._registry, links, dialler.is_dialling)
         self._local, self._links, self._handlers, self._now_us = local, links, handlers, now_us
         self._stats, self._lanes, self._schedule = stats, lanes, schedule
         self._dialler, self._writer, self._calls = dialler, writer, calls
@@ -69,14 +70,15 @@ class SessionManager:
         if certified is not None and key is not None and self._is_known(certified, key):
             self._refuse_session(session, Refusal(CloseReason.GOODBYE, "this node is known"))
             return
-        if key is not None and self._registry.active(key) is not None:
+        in_use = None if key is None else self._registry.active(key)
+        if in_use is not None and self.by_link[in_use].successor != link:
             # A greeting could replace the peer's connection, and so fail the commands that are under way on it.
             self._refuse_session(session, Refusal(CloseReason.GOODBYE, "the lane has a session by now"))
             return
         self.by_link[link] = session
         self._schedule.wake_at(now + GREETING_US)
         if key is not None:
-            self._writer.write(session, self.greetings.hello(key))
+            self._writer.write(session, self.greetings.hello(key, takes_over=in_use is not None))
 
     def on_closed(self, link: int, why: CloseReason | None, text: str) -> None:
         """The connection has ended. `why` is the peer's reason, or None if the connection was lost."""
@@ -134,7 +136,7 @@ class SessionManager:
         """Begins the session after an accepted greeting, and ends those that it replaces."""
         now, peer, key, admission = self._now_us(), found.peer, found.key, found.admission
         if not session.dialled:
-            self._writer.write(session, self.greetings.reply_to_hello(peer))
+            self._writer.write(session, self.greetings.reply_to_hello(peer, admission.continued is not None))
         moved = session.apply_state_event(SessionEvent.WELCOME if session.dialled else SessionEvent.HELLO, now)
         assert moved
         self._dialler.pending.pop(session.link, None)
@@ -144,15 +146,22 @@ class SessionManager:
             session.bulk = True
             return
         session.key = key
-        for old, why in admission.close:
-            self.close(self.by_link[old], why, "a newer start of this process is here", now)
+        session.can_hand_over = bool(peer.features >> Feature.HANDOVER & 1) and peer.lane != ANY_LANE
+        if admission.continued is not None:
+            self._hand_over(self.by_link[admission.continued], session, key)
+            return
+        for old in [one for one in self.by_link.values() if one.successor == session.link]:
+            self.close_session_gracefully(old, now)  # the peer has lost it, so the lane is reported as down
+        for old_link, why in admission.close:
+            self.close(self.by_link[old_link], why, "a newer start of this process is here", now)
         self.answers.forget(key.peer, key.lane, peer.generation)
         if admission.abandoned is not None:  # while the lane still uses it, so that the lane is reported as down
             self.close_session_gracefully(self.by_link[admission.abandoned], now)
         if admission.active:
             self._use_session_for_sending(session, key)
-        for old in admission.drain if admission.active else (session.link,):
-            self.close_session_gracefully(self.by_link[old], now)
+        for old_link in admission.drain if admission.active else (session.link,):
+            if old_link in self.by_link:
+                self.close_session_gracefully(self.by_link[old_link], now)
 
     def _use_session_for_sending(self, session: Session, key: PeerProcessKey) -> None:
         """Makes this session the one that its lane sends on."""
@@ -169,10 +178,51 @@ class SessionManager:
             self._handlers.on_peer(PeerUp(key.peer, key.lane, session.generation))
         self._schedule.mark_dirty(lane)
 
+    # ---- handovers ----
+
+    def is_in_use(self, link: int) -> bool:
+        session = self.by_link.get(link)
+        return session is not None and session.state is SessionState.UP
+
+    def replace_session(self, link: int) -> None:
+        """Dials a successor for a session in use, unless a dial or a handover is under way. The caller repeats this
+        until the session is out of use. A peer that knows no handover is redialled after a drain."""
+        session = self.by_link[link]
+        if session.key is None or not session.can_hand_over:
+            self.retire_session(link)
+        elif not session.held.by_class and not self._dialler.is_dialling(session.key):
+            lane = self._lanes.ensure(session.key.peer, session.key.lane)
+            session.successor = self._dialler.dial_successor(session.key, lane.address or self._links.address(link))
+
+    def _hand_over(self, old: Session, new: Session, key: PeerProcessKey) -> None:
+        now = self._now_us()
+        old.successor = new.link
+        old.handed_over = True
+        old.sent_goaway = True
+        old.apply_state_event(SessionEvent.DRAIN, now)
+        old.deadline_us = now + handover.HANDOVER_US
+        self._schedule.wake_at(old.deadline_us)
+        self._use_session_for_sending(new, key)
+        for kind in handover.CLASSES:
+            self._writer.write(old, handover.marker(kind))
+            if kind not in old.ended_classes:
+                new.held.by_class[kind] = bytearray()
+                new.begun.add(kind)
+                self._lanes.ensure(key.peer, key.lane).begin(kind, True)  # so that C leaves the class to the receiver
+        self.close_drained(old)
+
+    def on_marker(self, session: Session, kind: Kind) -> Session | None:
+        """The peer has ended a class of this session. Returns the successor, if that holds data of the class."""
+        session.ended_classes.add(kind)
+        session.received_goaway |= kind is Kind.CONTROL
+        successor = self.by_link.get(session.successor)
+        self.close_drained(session)
+        return successor if successor is not None and kind in successor.held.by_class else None
+
     # ---- sessions end ----
 
-    def retire_session_for_replacement(self, link: int) -> None:
-        """Drains a session so that a new one can take its place. Its pending requests are still answered."""
+    def retire_session(self, link: int) -> None:
+        """Drains a session, and so reports its lane as down. Its pending requests are still answered."""
         session = self.by_link.get(link)
         if session is not None and session.state is not SessionState.DRAINING:
             self.close_session_gracefully(session, self._now_us())
@@ -285,6 +335,8 @@ class SessionManager:
         self._stop_sending_on_session(session, why, now)
         self._retry_or_fail(lane, self._calls.on_link(session.link), why)
         self.answers.forget_link(session.link)
+        if session.awaits_markers and (successor := self.by_link.get(session.successor)):
+            self.close(successor, CloseReason.GOODBYE, f"the previous session was cut short ({why})", now)
         self.drop_unused_lane(lane)
 
     def _retry_or_fail(self, lane: PeerProcess | None, calls: Iterable[PendingCall], why: str) -> None:

@@ -24,8 +24,8 @@ class SimPlayer:
 
 
 class SimStage:
-    def __init__(self) -> None:
-        self.sim = Simulation(SEED)
+    def __init__(self, seed: int = SEED) -> None:
+        self.sim = Simulation(seed)
         self.players: list[SimPlayer] = []
 
     def start(self, node_id: NodeId, generation: int = 1) -> SimPlayer:

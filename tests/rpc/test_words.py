@@ -36,9 +36,10 @@ def bobs(**other: object) -> Hello:
 
 
 def test_golden_hello() -> None:
-    raw = hello.encode(local(software="0.1").hello(Process(2), bulk=True))
-    assert raw == golden("hello")
-    assert decode_hello(raw) == local(software="0.1").hello(Process(2), bulk=True)
+    """The stored greeting has only the first feature, and lacks the last field."""
+    greeting = msgspec.structs.replace(local(software="0.1").hello(Process(2), bulk=True), features=1)
+    assert msgspec.msgpack.encode(msgspec.msgpack.decode(hello.encode(greeting))[:-1]) == golden("hello")
+    assert decode_hello(golden("hello")) == greeting
 
 
 STATUSES: list[status.AnyStatus] = [

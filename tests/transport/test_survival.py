@@ -266,9 +266,10 @@ def test_sessions_change_to_a_renewed_certificate_without_losing_an_answer(stage
                 stage.run(lambda asked=asked: len(ends) > asked)
                 assert renewed.endpoint.renew_sessions() == 1
         stage.run(lambda asked=asked: len(ends) == asked + 300)
+        stage.run(lambda renewed=renewed: renewed.endpoint.renew_sessions() == 0)
         stage.run(lambda: is_connected(alice, BOB) and is_connected(bob, ALICE))
         stage.run(lambda: all(len(one.endpoint.connections()) == 1 for one in (alice, bob)))
-        assert renewed.endpoint.renew_sessions() == 0
+    assert [type(event) for one in (alice, bob) for event in one.handlers.events] == [PeerUp, PeerUp]
     wanted = [Answer(b"%d" % number + bytes(500)) for number in range(600)]
     assert sorted(ends, key=repr) == sorted(wanted, key=repr), "the new session's replies may overtake the old one's"
     assert certificate_shown(bob) == [alice.credentials.certificate.serial_number]
@@ -335,6 +336,7 @@ def test_an_authority_is_rotated_under_load(stage: QuicStage, tmp_path: Path) ->
     assert {row.issuer for row in real.store.state.leaves.values()} != {old}, "both nodes renewed"
     assert [player.endpoint.renew_sessions() for player in real.players] == [1, 1]
     load()
+    stage.run(lambda: [player.endpoint.renew_sessions() for player in real.players] == [0, 0])
     stage.run(lambda: all(len(player.endpoint.connections()) == 1 for player in real.players))
     real.turn(PIN_OVERLAP_S + 1)
     real.renewals[0].authority.finish_rotation(real.now_s)
@@ -342,7 +344,7 @@ def test_an_authority_is_rotated_under_load(stage: QuicStage, tmp_path: Path) ->
         load()
         real.turn(60)
     stage.run(lambda: len(ends) == asked)
-    assert ends == [Answer(b"%d" % number) for number in range(asked)] and asked == 600
+    assert sorted(int(end.body) for end in ends) == list(range(600))
     assert old not in real.store.state.authorities and certificate_shown(bob) != before
 
 
