@@ -16,6 +16,7 @@ from nodedb_node.native.columns import ChangeBatch
 
 SEGMENT_ROWS = 1 << 16
 CHUNKS_MAX = 256  # the tail's chunks are merged above this number
+TAIL_SLACK_BYTES = 1 << 20  # a smaller tail keeps its dead rows
 
 
 class MaskedRows(NamedTuple):
@@ -78,6 +79,8 @@ class ColumnStore:
         self._hashes, self._vshards, self._expires = [none], [none.astype(np.uint16)], [none.astype(np.int64)]
         self._refused = [none.astype(np.uint8)]
         self._alive = none.astype(np.bool_)
+        self._tail_bytes = 0
+        self._tail_live_bytes = 0  # its size when it last had no dead row
 
     @property
     def invalid_value_count(self) -> int:
@@ -109,9 +112,35 @@ class ColumnStore:
             self._drop_vshard(batch.emptied)
         if len(self._alive) >= SEGMENT_ROWS:
             self._seal_tail_segment()
+        elif self._is_tail_sparse():
+            self._compact_tail()
         elif len(self._chunks) > CHUNKS_MAX:
-            self._chunks = [pa.concat_tables(self._chunks).combine_chunks()]
+            self._merge_newest_chunks()
         self._compact_sparse_segment()
+
+    def _is_tail_sparse(self) -> bool:
+        """Whether half of the tail's rows are dead, or half of its bytes may be."""
+        live_rows = int(np.count_nonzero(self._alive))
+        if live_rows == len(self._alive):
+            self._tail_live_bytes = self._tail_bytes
+            return False
+        has_doubled = self._tail_bytes >= 2 * self._tail_live_bytes
+        return self._tail_bytes > TAIL_SLACK_BYTES and (has_doubled or 2 * live_rows <= len(self._alive))
+
+    def _compact_tail(self) -> None:
+        self._seal_tail_segment()
+        self._move_to_tail(self._segments[-1])
+        self._tail_live_bytes = self._tail_bytes
+
+    def _merge_newest_chunks(self) -> None:
+        """Leaves each older chunk alone that outweighs all newer ones, so that a row is seldom copied."""
+        kept, newer_rows = 0, len(self._alive)
+        while kept < CHUNKS_MAX // 2 and 2 * self._chunks[kept].num_rows > newer_rows:
+            newer_rows -= self._chunks[kept].num_rows
+            kept += 1
+        self._chunks[kept:] = [pa.concat_tables(self._chunks[kept:]).combine_chunks()]
+        for arrays in self._hashes, self._vshards, self._expires, self._refused:
+            arrays[:] = [np.concatenate(arrays)]
 
     def _append_rows(self, rows: pa.Table, hashes: Any, has_row: Any, batch: ChangeBatch) -> None:
         first, present = len(self._alive), hashes[has_row]
@@ -126,7 +155,9 @@ class ColumnStore:
         self._hashes.append(present)
         self._vshards.append(np.frombuffer(batch.vshards, np.uint16))
         self._expires.append(np.frombuffer(batch.expires, np.int64))
-        self.bytes += rows.nbytes
+        added_bytes = rows.nbytes
+        self.bytes += added_bytes
+        self._tail_bytes += added_bytes
 
     def _drop_vshard(self, vshard: int) -> None:
         for segment in self._segments:
@@ -152,8 +183,7 @@ class ColumnStore:
     def compact(self) -> None:
         """Frees the memory of all dead rows."""
         if not self._alive.all():
-            self._seal_tail_segment()
-            self._move_to_tail(self._segments[-1])
+            self._compact_tail()
         for segment in [one for one in self._segments if not one.alive.all()]:
             self._move_to_tail(segment)
             if len(self._alive) >= SEGMENT_ROWS:
@@ -168,6 +198,7 @@ class ColumnStore:
             self._places.update(zip(left.tolist(), range(first, first + len(left)), strict=True))
             self._alive = np.append(self._alive, np.ones(len(left), np.bool_))
             self._chunks.append(thin.rows.filter(pa.array(alive)))
+            self._tail_bytes += self._chunks[-1].nbytes
             self._hashes.append(left)
             self._vshards.append(thin.vshards[alive])
             self._expires.append(thin.expires[alive])
