@@ -279,6 +279,7 @@ class Process:
         attempts = READ_ATTEMPTS
         if self.level >= levels.GRAPH_LOCALITY:
             job.host.gathered_bytes_max = self._caches.bytes_max // GATHERED_SHARE
+        job.host.dense_replies = self.level >= levels.GRAPH_DENSE_REPLIES
         while (anchor := read_anchor(store, name)) is not None:
             job.check_deadline()
             try:

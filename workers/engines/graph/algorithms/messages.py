@@ -1,6 +1,9 @@
 """The requests that an algorithm's coordinator sends to the other graph processes.
 
 Each request names its parts and carries all the state it needs, so any process can answer it at any step.
+
+Some replies select nodes by a bitmap. With `dense` it has a bit for each node of the subgraph, and otherwise one for
+each id that the graph has ever used.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ class Spread(_Request, frozen=True):
     run: int  # Identifies the PageRank run. The receiver caches the parts' edges under this id.
     subgraph: Subgraph
     ranks: bytes  # The current rank of each node in the parts, in id order.
+    dense: bool = False
 
 
 class Release(_Request, frozen=True):
@@ -37,6 +41,7 @@ class Connect(_Request, frozen=True):
     """Requests the connected components of the parts' edges. The reply maps each node to its component's lowest id."""
 
     subgraph: Subgraph
+    dense: bool = False
 
 
 class Gather(_Request, frozen=True):

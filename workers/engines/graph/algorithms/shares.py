@@ -6,7 +6,7 @@ import numpy as np
 
 from workers.engines.graph.access import Graph, QueryEnvironment
 from workers.engines.graph.algorithms import messages
-from workers.engines.graph.algorithms.whole_graph import EdgePartition, pack_node_values
+from workers.engines.graph.algorithms.whole_graph import EdgePartition
 from workers.engines.graph.cypher.query import prepare
 from workers.engines.graph.cypher.runtime import Context
 from workers.engines.graph.cypher.summaries import pack_values, unpack_values
@@ -29,7 +29,7 @@ class SuperstepServer:
                 self._kept[key] = share
                 for oldest in list(self._kept)[:-KEPT_SHARES]:
                     self._kept.pop(oldest, None)
-                return pack_node_values(share.spread_ranks(np.frombuffer(message.ranks, "<f8")))
+                return share.numbers.pack(share.spread_ranks(np.frombuffer(message.ranks, "<f8")), message.dense)
             case messages.Release():
                 for key in list(self._kept):
                     if key[0] == message.run:
@@ -38,9 +38,8 @@ class SuperstepServer:
             case messages.Gather():
                 return EdgePartition(graph, message.subgraph, message.parts, host.check_deadline).pack_edges()
             case messages.Connect():
-                return pack_node_values(
-                    EdgePartition(graph, message.subgraph, message.parts, host.check_deadline).find_components()
-                )
+                share = EdgePartition(graph, message.subgraph, message.parts, host.check_deadline)
+                return share.numbers.pack(share.find_components(), message.dense)
         assert isinstance(message, messages.Summarize)
         query, _ = prepare(message.query)
         return pack_values(

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 
 from workers.engines.graph.access import Graph, Ids
 from workers.engines.graph.cypher.runtime import Context, Evaluator
-from workers.engines.graph.model import PART_NODES, Node, Value
+from workers.engines.graph.model import Node, Value
 
 PARTS_PER_FETCH = 64
 TESTED = "value"  # The variable in which a ColumnPredicate receives the property's value.
@@ -36,10 +36,6 @@ class ColumnPredicate(NamedTuple):
 
     key: str
     evaluate: Evaluator
-
-
-def all_partition_numbers(graph: Graph) -> range:
-    return range(-(-graph.node_id_limit() // PART_NODES))
 
 
 def _exact_value_key(value: Value) -> object:
@@ -70,7 +66,7 @@ class ColumnScan:
     tests: Sequence[ColumnPredicate]
 
     def node_ids(self, context: Context) -> Iterator[list[int]]:
-        for part, members in self._node_ids_by_part(context, all_partition_numbers(context.graph)):
+        for part, members in self._node_ids_by_part(context, context.graph.parts_with_nodes()):
             yield (members[self._matching_positions(context, part, members)] if self.tests else members).tolist()
 
     def summarize(self, context: Context, parts: Sequence[int], keys: Sequence[str]) -> Summary:

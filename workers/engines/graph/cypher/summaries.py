@@ -17,7 +17,7 @@ from workers.engines.graph.algorithms.messages import Summarize, encode
 from workers.engines.graph.algorithms.supersteps import SuperstepCoordinator
 from workers.engines.graph.cypher import scans, syntax
 from workers.engines.graph.cypher.aggregates import AGGREGATES
-from workers.engines.graph.cypher.columns import ColumnScan, Summary, all_partition_numbers
+from workers.engines.graph.cypher.columns import ColumnScan, Summary
 from workers.engines.graph.cypher.compiler import Compiler
 from workers.engines.graph.cypher.matching import (
     as_column_predicate,
@@ -63,7 +63,7 @@ class DistributedColumnScan:
         return self.scan.summarize(context, parts, self.keys)
 
     def summaries(self, context: Context) -> Iterator[Summary]:
-        parts = all_partition_numbers(context.graph)
+        parts = context.graph.parts_with_nodes()
         if len(parts) < DEALT_PARTS_MIN:
             yield self.summarize(context, parts)
             return

@@ -74,7 +74,7 @@ def plan_graph_split(source: GraphReader, keys: GraphKeys, rows_max: int, check:
     """Numbers the nodes for a copy under `keys`. They keep their order if METIS finds no better one."""
     if max(source.count_nodes(None), source.count_edges(None)) > rows_max:
         raise GraphError(f"ERR PARTITION takes {rows_max} nodes and as many relationships: raise [graph] rows_max")
-    by_part = source.node_ids_by_part(range(-(-source.node_id_limit() // PART_NODES)), None)
+    by_part = source.node_ids_by_part(source.parts_with_nodes(), None)
     found = [np.empty((2, 0), np.int64)]
     for some in by_part:
         check()

@@ -24,7 +24,7 @@ from workers.engines.graph.model import (
     Value,
 )
 from workers.engines.graph.ordering import KeyRange
-from workers.engines.graph.storage import ghosts, layout, lists, postings, search, sources, trees
+from workers.engines.graph.storage import emptied, ghosts, layout, lists, postings, search, sources, trees
 from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.layout import ALL_NODES, EDGE, IN, NODE, OUT, Cell, cell_of, edge_cell
 from workers.engines.graph.storage.lists import TYPE_BITS, TYPE_MASK
@@ -92,15 +92,15 @@ class GraphReader:
     def edge_id_limit(self) -> int:
         return self._counters.next_edge
 
-    def _partition_numbers(self) -> range:
-        return range(-(-self.node_id_limit() // PART_NODES))
+    def parts_with_nodes(self) -> Sequence[int]:
+        return emptied.other_parts(self._counters.emptied, -(-self.node_id_limit() // PART_NODES))
 
     # ---- nodes and properties ----
 
     def count_nodes(self, label: str | None) -> int:
         if label is None or label not in self.schema.label_numbers:
             return self._counters.nodes if label is None else 0
-        cells = [layout.label_bitmap_key(part, self.schema.label_numbers[label]) for part in self._partition_numbers()]
+        cells = [layout.label_bitmap_key(part, self.schema.label_numbers[label]) for part in self.parts_with_nodes()]
         return sum(int.from_bytes(bitmap).bit_count() for bitmap in self._changes.get_many(cells) if bitmap)
 
     def node_ids_by_part(self, parts: Sequence[int], label: str | None) -> list[Ids]:
@@ -160,7 +160,7 @@ class GraphReader:
 
     def _scan_entities(self, entity: EntityKind, label: str | None) -> Iterator[Sequence[Entity]]:
         """All nodes with a label, or edges of a type, in batches."""
-        for part in self._partition_numbers():
+        for part in self.parts_with_nodes():
             self._check_deadline()
             nodes = self.node_ids_by_part([part], label if entity is EntityKind.NODE else None)[0].tolist()
             if entity is EntityKind.NODE:
@@ -254,7 +254,7 @@ class GraphReader:
         )
 
     def _all_outgoing_entries(self) -> Iterator[tuple[Ids, Ids, Ids]]:
-        for part in self._partition_numbers():
+        for part in self.parts_with_nodes():
             self._check_deadline()
             yield self._outgoing_entries(self.node_ids_by_part([part], None)[0])
 

@@ -67,6 +67,7 @@ class Counters(msgspec.Struct, array_like=True):
     # These two are empty below apply level 12.
     ghosts: dict[int, int] = {}  # The reference count of each ghost: ghosts.py
     unfilled: dict[int, Unfilled] = {}  # The range indexes that are being filled, by number.
+    emptied: tuple[tuple[int, int], ...] = ()  # Ranges of parts that are known to have no nodes: emptied.py
 
 
 class DerivedValues(NamedTuple):

@@ -26,7 +26,7 @@ from workers.engines.graph.model import (
     Statistics,
     Value,
 )
-from workers.engines.graph.storage import ghosts, layout, lists, postings, search, sources
+from workers.engines.graph.storage import emptied, ghosts, layout, lists, postings, search, sources
 from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.layout import ALL_NODES, IN, NODE, OUT, Cell, cell_of
 from workers.engines.graph.storage.lists import TYPE_BITS
@@ -215,6 +215,8 @@ class GraphWriter(GraphReader):
         for start in (first, *range((first // PART_NODES + 1) * PART_NODES, end, PART_NODES)):
             for label in (ALL_NODES, *numbers):
                 self._set_label_bits(start, label, True, min(end - start, PART_NODES - start % PART_NODES))
+        for new_part in range(-(-first // PART_NODES), -(-end // PART_NODES)):
+            self._list_emptied_parts(emptied.parts_to_review(self._counters.emptied, new_part))
         self.statistics.nodes_created += len(rows)
         self.statistics.labels_added += len(self.schema.labels) - known_labels
         return Node(first)
@@ -365,8 +367,16 @@ class GraphWriter(GraphReader):
             if node not in self._counters.ghosts:
                 lists.clear_list(self._changes, cell_of(OUT, node))
                 lists.clear_list(self._changes, cell_of(IN, node))
+        self._list_emptied_parts({node >> PART_BITS for node in nodes})
         self._counters.nodes -= len(nodes)
         self.statistics.nodes_deleted += len(nodes)
+
+    def _list_emptied_parts(self, parts: Iterable[int]) -> None:
+        """Lists those of the parts that have neither nodes nor unused ids."""
+        used_up = [part for part in parts if part < self._counters.next_node >> PART_BITS]
+        bitmaps = self._changes.get_many([layout.label_bitmap_key(part, ALL_NODES) for part in used_up])
+        if empty := [part for part, bitmap in zip(used_up, bitmaps, strict=True) if bitmap is None]:
+            self._counters.emptied = emptied.with_parts(self._counters.emptied, empty)
 
     # ---- ghosts ----
 
