@@ -29,6 +29,7 @@ from nodedb_node.admin.page import build_page
 from nodedb_node.admin.query import QueryEndpoint
 from nodedb_node.admin.readiness import ReadinessCheck, run_readiness_checks, without_excluded_checks
 from nodedb_node.admin.remotewrite import PATH, Enter, RemoteWrite
+from nodedb_node.admin.spool import SpoolPlace
 from nodedb_node.admin.status import StatusDocument
 from nodedb_node.admin.users import ARRAYS_PREFIX, QUERY_PATH
 from nodedb_node.errors import UNREADABLE
@@ -73,13 +74,17 @@ class HttpEndpoints:
         self._fetch = fetch
         self._connect, self._only_tls = connect, only_tls
         self.remote_write = RemoteWrite(enter, only_tls)
-        self.remote_read = remoteread.RemoteRead(connect, only_tls)
+        self.remote_read = remoteread.RemoteRead(connect, only_tls, self._spool_place, self.remote_write.no_writes)
         self.queries = QueryEndpoint(connect, only_tls)
         self._order, self._placement = order, placement
         self._facts = facts
         self._document = document
         self._metrics = CollectorRegistry(auto_describe=False)
         self._metrics.register(NodeCollector(measured, loops))
+
+    def _spool_place(self) -> SpoolPlace:
+        facts = self._facts()
+        return SpoolPlace(facts.data_dir, facts.limits.floor_bytes)
 
     async def get_index(self, request: Request) -> Response:
         """Returns the admin page, or a list of the endpoints if the client does not accept HTML."""

@@ -1,14 +1,16 @@
 """POST /api/v1/read: returns samples to Prometheus, which evaluates PromQL on them. Does I/O: it waits for workers and
 for its client.
 
-Invariant: a 200 has all matching samples, so the response is complete before it begins. The work is done in small
-steps, here and in the workers (workers/frontend/handlers/series_pages.py), between which other clients are served.
+Invariant: a 200 has all matching samples, so the response is complete before it begins; a large one waits in a file.
+The work is done in small steps, here and in the workers (workers/frontend/handlers/series_pages.py), between which
+other clients are served.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+import time
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing, suppress
 from typing import Any
@@ -20,6 +22,8 @@ from starlette.types import Receive, Scope, Send
 from nodedb_node.admin import remoteread_wire as wire
 from nodedb_node.admin import users
 from nodedb_node.admin.door import Connect, LoginRefused
+from nodedb_node.admin.remoteread_responses import ChunkResponse, ReadResponse, SampleResponse
+from nodedb_node.admin.spool import Spool, SpoolFull, SpoolPlace
 from nodedb_node.admin.users import HttpError
 from nodedb_node.async_client import AsyncConnection
 from nodedb_node.client import ErrorReply
@@ -30,26 +34,29 @@ from nodedb_node.partition import VSHARDS
 PATH = "/api/v1/read"
 CONTENT_TYPE = "application/x-protobuf"
 AT_ONCE = 32  # requests whose responses are in memory; the others wait
-LARGE_AT_ONCE, LARGE_BYTES = 2, 2 << 20  # the same for larger responses, so that small ones do not wait for them
+LARGE_AT_ONCE = 2  # the same for responses in files, so that small ones do not wait for them
+PAUSE_PER_STEP = 2  # while samples are written, a large read pauses so many times as long as it has worked
 SECONDS_MAX = 55.0  # Prometheus times out after a minute
 STALLED_S = 10.0  # a client that takes nothing for so long loses its response
 RETRIES, RETRY_S = 50, 0.1
 TEMPORARY = (*NOT_APPLIED, "UNKNOWN", "SPLIT")
 REQUEST_BYTES_MAX = 1 << 20
-RESPONSE_BYTES_MAX = 64 << 20
 PAGE_SAMPLES, PAGE_KEYS = 8192, 128
-PIECE_BYTES = 1 << 18
 LONG_REQUEST = f"a request may hold {REQUEST_BYTES_MAX >> 20} MiB"
-LONG_RESPONSE = f"the response would exceed {RESPONSE_BYTES_MAX >> 20} MiB: ask for fewer series or a shorter time"
 THREADS = ThreadPoolExecutor(4)  # for regular expressions, which must not occupy the threads of other work
 
 Series = tuple[bytes, dict[bytes, bytes]]  # a key and its labels
 
 
 class RemoteRead:
-    """The remote-read endpoint, as an ASGI application. only_tls: passwords are accepted over HTTPS alone."""
+    """The remote-read endpoint, as an ASGI application. only_tls: passwords are accepted over HTTPS alone.
+    no_writes: is set while no remote write is under way."""
 
-    def __init__(self, connect: Connect, only_tls: bool) -> None:
+    def __init__(
+        self, connect: Connect, only_tls: bool, place: Callable[[], SpoolPlace], no_writes: asyncio.Event
+    ) -> None:
+        self._place = place
+        self._no_writes = no_writes
         self._connect, self._only_tls = connect, only_tls
         self._room, self._large_room = asyncio.Semaphore(AT_ONCE), asyncio.Semaphore(LARGE_AT_ONCE)
 
@@ -67,6 +74,10 @@ class RemoteRead:
             return users.login_error_response(str(error))
         except HttpError as answer:
             return answer.response()
+        except SpoolFull as limit:
+            return HttpError(
+                413, f"the response would exceed {limit}: ask for fewer series or a shorter time"
+            ).response()
         except OSError as error:
             return PlainTextResponse(f"the samples could not be read: {str(error) or 'it took too long'}\n", 503)
 
@@ -78,14 +89,17 @@ class RemoteRead:
         with closing(await AsyncConnection.from_socket(connected)) as worker:
             body = await users.read_body(request, REQUEST_BYTES_MAX, LONG_REQUEST)
             await until_sent.enter_async_context(self._room)
-            builder = ResponseBuilder(worker, request, lambda: until_sent.enter_async_context(self._large_room))
-            until_sent.callback(builder.free)
-            for query in await asyncio.wrap_future(THREADS.submit(_decode_body, body)):
-                await builder.add_result(query)
-        return StreamingResponse(builder.body(), headers={"content-encoding": "snappy"}, media_type=CONTENT_TYPE)
+            queries, response_type = await asyncio.wrap_future(THREADS.submit(_decode_body, body))
+            spool = until_sent.enter_context(closing(Spool(self._place)))
+            response = (ChunkResponse if response_type == wire.STREAMED_CHUNKS else SampleResponse)(spool)
+            pacer = Pacer(spool, self._no_writes, lambda: until_sent.enter_async_context(self._large_room))
+            reader = SeriesReader(worker, request, response, pacer)
+            for query in queries:
+                await reader.add_result(query)
+        return StreamingResponse(response.body(), headers=response.headers)
 
 
-def _decode_body(body: bytes) -> list[wire.Query]:
+def _decode_body(body: bytes) -> wire.ReadRequest:
     try:
         return wire.decode_request(decompress(body, REQUEST_BYTES_MAX))
     except TooLarge:
@@ -102,54 +116,63 @@ def _select_series(query: wire.Query, listed: list[Any]) -> list[Series]:
     return [series for series in zip(listed[::2], labels, strict=True) if query.selects(series[1])]
 
 
-class ResponseBuilder:
-    """Collects the response to one request. It awaits `become_large` once, when it passes LARGE_BYTES."""
+class Pacer:
+    """Keeps a large read from taking the memory of control, or its time from remote write. It awaits `become_large`
+    once, when the response outgrows memory."""
 
-    def __init__(self, worker: AsyncConnection, request: Request, become_large: Callable[[], Awaitable[None]]) -> None:
-        self._become_large, self._is_large = become_large, False
+    def __init__(self, spool: Spool, no_writes: asyncio.Event, become_large: Callable[[], Awaitable[None]]) -> None:
+        self._spool = spool
+        self._no_writes = no_writes
+        self._become_large = become_large
+        self._is_large = False
+        self._step_began_s = time.thread_time()
+
+    async def end_step(self) -> None:
+        if not self._spool.is_large:
+            return
+        if not self._is_large:
+            self._is_large = True
+            await self._become_large()
+        elif not self._no_writes.is_set():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PAUSE_PER_STEP * (time.thread_time() - self._step_began_s)):
+                    await self._no_writes.wait()
+        await self._spool.spill()
+        self._step_began_s = time.thread_time()
+
+
+class SeriesReader:
+    """Fetches the series of one request from the workers, and adds them to its response."""
+
+    def __init__(self, worker: AsyncConnection, request: Request, response: ReadResponse, pacer: Pacer) -> None:
         self._worker, self._request = worker, request
-        self._results = list[bytearray]()  # an encoded QueryResult for each query
+        self._response, self._pacer = response, pacer
 
     async def add_result(self, query: wire.Query) -> None:
-        self._results.append(bytearray())
-        vshard = 0
+        self._response.begin_query()
+        vshard, labels = 0, query.required_labels()
         while vshard < VSHARDS and query.first <= query.last:
-            *listed, vshard = await self._ask("nd.match", vshard, query.first, "LABELS", *query.required_labels())
+            *listed, vshard = await self._ask("nd.match", vshard, query.first, "LABELS", *labels)
             if listed:
                 await self._add_series(query, await asyncio.wrap_future(THREADS.submit(_select_series, query, listed)))
+        self._response.end_query()
 
     async def _add_series(self, query: wire.Query, series: list[Series]) -> None:
-        result, done, resume = self._results[-1], 0, query.first
-        begin = len(result)  # where the samples of the current series begin
+        done, resume = 0, query.first
         while done < len(series):
             keys = [key for key, _ in series[done : done + PAGE_KEYS]]
             counts, times, values = await self._ask("nd.page", PAGE_SAMPLES, resume, query.first, query.last, *keys)
             newest = int.from_bytes(times[-8:], "little")
             continues = len(times) == 8 * PAGE_SAMPLES and newest < query.last  # the page's last series may have more
-            parts = [*wire.encode_samples(counts, times, values)]
-            unfinished = parts.pop() if continues else b""
-            for samples in parts:
-                result += samples
-                if len(result) > begin:
-                    labels = wire.encode_labels(series[done][1])
-                    result[begin:begin] = wire.element_head(len(labels) + len(result) - begin) + labels
-                done, begin = done + 1, len(result)
-            result += unfinished
+            parts = [*self._response.encode_page(counts, times, values)]
+            for number, samples in enumerate(parts, 1):
+                if samples:
+                    self._response.add_samples(series[done][1], samples)
+                if number < len(parts) or not continues:
+                    self._response.end_series()
+                    done += 1
             resume = newest + 1 if continues else query.first
-            await self._check_size()
-
-    async def _check_size(self) -> None:
-        size = sum(map(len, self._results))
-        if size > RESPONSE_BYTES_MAX:
-            raise HttpError(413, LONG_RESPONSE)
-        if size > LARGE_BYTES and not self._is_large:
-            self._is_large = True
-            await self._become_large()
-
-    def free(self) -> None:
-        """Frees the response now, although the traceback of a failed request may refer to it for long."""
-        for result in self._results:
-            result.clear()
+            await self._pacer.end_step()
 
     async def _ask(self, *words: str | bytes | int) -> Any:
         """Runs a form of TS.MRANGE. It outlasts a change of leaders, because Prometheus does not repeat a read."""
@@ -163,11 +186,3 @@ class ResponseBuilder:
                 break
             await asyncio.sleep(RETRY_S)
         raise HttpError(403 if str(reply).startswith("NOPERM") else 503, str(reply))
-
-    async def body(self) -> AsyncIterator[bytes]:
-        parts = [part for result in self._results for part in (bytearray(wire.element_head(len(result))), result)]
-        yield wire.varint(sum(map(len, parts)))
-        for part in parts:
-            for at in range(0, len(part), PIECE_BYTES):
-                yield wire.snappy_literal(part[at : at + PIECE_BYTES])
-                await asyncio.sleep(0)

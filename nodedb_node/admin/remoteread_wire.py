@@ -1,4 +1,4 @@
-"""The messages of Prometheus remote read: Protocol Buffers in a Snappy block. Pure.
+"""The messages of Prometheus remote read: Protocol Buffers, in a Snappy block or in frames. Pure.
 
 A response is built from pieces that are never joined or compressed, so its size delays nothing else in the process.
 """
@@ -10,10 +10,14 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import NamedTuple
 
-from nodedb_node.native.remotewrite import NAN_BITS, STALE_BITS
+from nodedb_node.admin.regex_values import values_of_regex
+from nodedb_node.native.kernels import crc32c
+from nodedb_node.native.remotewrite import NAN_BITS, STALE_BITS, encode_xor_chunks
 
 EQUAL, NOT_EQUAL, MATCHES, DOES_NOT_MATCH = range(4)
-PLAIN_SAMPLES = 0  # the response type that every client accepts unless it lists others
+PLAIN_SAMPLES, STREAMED_CHUNKS = range(2)  # the response types; a client that lists none accepts the first
+LOOKUP_WORDS_MAX, LOOKUP_BYTES_MAX = 1000, 1 << 20
+PADDED_HEAD_BYTES = 6
 FIELDS_MAX = 128
 MATCHERS_MAX = 100
 REGEX_BYTES = 16 << 20  # the memory for regular expressions, which the matchers of a request share equally
@@ -32,6 +36,7 @@ class Matcher(NamedTuple):
     name: bytes
     value: bytes
     accepts: Callable[[bytes], bool]
+    choices: set[bytes] | None = None  # includes all values that it accepts, if they are few
 
 
 class Query(NamedTuple):
@@ -42,13 +47,23 @@ class Query(NamedTuple):
     matchers: list[Matcher]
 
     def required_labels(self) -> list[bytes]:
-        """The names and values that the label index can look up. The metric's name leads, as the most selective."""
-        equal = [one for one in self.matchers if one.kind == EQUAL and one.value]
-        equal.sort(key=lambda one: one.name != b"__name__")
-        return [word for one in equal for word in (one.name, one.value)]
+        """What the label index can look up: for each label its name, the number of its values, and these. Workers of
+        older versions use only the first, so the metric's name leads."""
+        wanted = [(one.name, sorted(one.choices)) for one in self.matchers if one.choices and b"" not in one.choices]
+        words: list[bytes] = []
+        for name, values in sorted(wanted, key=lambda label: (len(label[1]), label[0] != b"__name__")):
+            more = [*words, name, b"%d" % len(values), *values]
+            if len(more) <= LOOKUP_WORDS_MAX and sum(map(len, more)) <= LOOKUP_BYTES_MAX:
+                words = more
+        return words
 
     def selects(self, labels: Mapping[bytes, bytes]) -> bool:
         return all(one.accepts(labels.get(one.name, b"")) for one in self.matchers)
+
+
+class ReadRequest(NamedTuple):
+    queries: list[Query]
+    response_type: int
 
 
 # ---- requests ----
@@ -95,27 +110,38 @@ class Message:
         return [0, *self.integers(field)][-1]
 
 
-def decode_request(data: bytes) -> list[Query]:
+def decode_request(data: bytes) -> ReadRequest:
     """Decodes an uncompressed ReadRequest. Raises Unsupported, or ValueError if it is malformed."""
     request = Message(data)
-    accepted = {*request.integers(2), *b"".join(request.strings(2))}
-    if accepted and PLAIN_SAMPLES not in accepted:
-        raise Unsupported("the request must accept the response type SAMPLES")
+    accepted = [*request.integers(2), *b"".join(request.strings(2))] or [PLAIN_SAMPLES]
+    known = [kind for kind in accepted if kind in (PLAIN_SAMPLES, STREAMED_CHUNKS)]
+    if not known:
+        raise Unsupported("the request must accept the response type SAMPLES or STREAMED_XOR_CHUNKS")
     queries = [*map(Message, request.strings(1))]
     count = sum(len(query.strings(3)) for query in queries)
     if count > MATCHERS_MAX:
         raise Unsupported(f"a request may have {MATCHERS_MAX} matchers")
     decode = partial(_decode_matcher, REGEX_BYTES // max(count, 1))
-    return [Query(max(0, one.integer(1)), one.integer(2), [*map(decode, one.strings(3))]) for one in queries]
+    return ReadRequest([Query(*_wanted_times(one), [*map(decode, one.strings(3))]) for one in queries], known[0])
+
+
+def _wanted_times(query: Message) -> tuple[int, int]:
+    """Prometheus gives every selector the times of the whole expression, and its own times only as hints."""
+    hints = Message(query.string(4))
+    first = max(0, query.integer(1), hints.integer(3))
+    return first, min([query.integer(2), *hints.integers(4)[-1:]])
 
 
 def _decode_matcher(regex_bytes: int, data: bytes) -> Matcher:
     message = Message(data)
     kind, name, value = message.integer(1), message.string(2), message.string(3)
-    if kind in (EQUAL, NOT_EQUAL):
-        return Matcher(kind, name, value, value.__eq__ if kind == EQUAL else value.__ne__)
+    if kind == EQUAL:
+        return Matcher(kind, name, value, value.__eq__, {value})
+    if kind == NOT_EQUAL:
+        return Matcher(kind, name, value, value.__ne__)
     if kind in (MATCHES, DOES_NOT_MATCH):
-        return Matcher(kind, name, value, _compile_regex(value, kind == MATCHES, regex_bytes))
+        accepts = _compile_regex(value, kind == MATCHES, regex_bytes)
+        return Matcher(kind, name, value, accepts, values_of_regex(value) if kind == MATCHES else None)
     raise Unsupported(f"{kind} is not a type of matcher")
 
 
@@ -190,9 +216,31 @@ def encode_samples(counts: bytes, times: bytes, values: bytes) -> Iterator[bytea
         yield encoded[at : (at := at + count * size)]
 
 
-def element_head(size: int) -> bytes:
-    """What precedes a TimeSeries of this size in a QueryResult, or a QueryResult in a ReadResponse."""
-    return _field_head(1, size)
+def padded_head(size: int) -> bytes:
+    """What precedes a TimeSeries of this size in a QueryResult, or a QueryResult in a ReadResponse. It always has
+    PADDED_HEAD_BYTES, so that it can be filled in afterwards."""
+    return bytes((1 << 3 | 2, *(size >> shift & 0x7F | 0x80 for shift in (0, 7, 14, 21)), size >> 28))
+
+
+def encode_chunks(counts: bytes, times: bytes, values: bytes) -> Iterator[bytes]:
+    """Yields the encoded chunks of each series of a page."""
+    marked, at = bytes(_with_stale_marks(values)), 0
+    for count in memoryview(counts).cast("I"):
+        end = at + 8 * count
+        yield encode_xor_chunks(times[at:end], marked[at:end])
+        at = end
+
+
+def encode_frame(query_number: int, series: bytes) -> bytes:
+    """Encodes a ChunkedReadResponse with its size and checksum. `series` has the labels and chunks of one series."""
+    message = _field_head(1, len(series)) + series + b"\x10" + varint(query_number)
+    return varint(len(message)) + crc32c(message).to_bytes(4) + message
+
+
+def label_order_key(labels: Mapping[bytes, bytes]) -> bytes:
+    """Returns bytes that compare as Prometheus compares sets of labels."""
+    words = (word for pair in sorted(labels.items()) if pair[1] for word in pair)
+    return b"\0\0".join([word.replace(b"\0", b"\0\1") for word in words])
 
 
 def snappy_literal(data: bytes | bytearray) -> bytes:

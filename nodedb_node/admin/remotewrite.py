@@ -43,8 +43,21 @@ class RemoteWrite:
         """only_tls: passwords are accepted over HTTPS alone."""
         self._enter, self._only_tls = enter, only_tls
         self._room = asyncio.Semaphore(AT_ONCE)
+        self._under_way = 0
+        self.no_writes = asyncio.Event()  # large reads give way while it is clear
+        self.no_writes.set()
 
     async def write(self, request: Request) -> Response:
+        self._under_way += 1
+        self.no_writes.clear()
+        try:
+            return await self._write(request)
+        finally:
+            self._under_way -= 1
+            if not self._under_way:
+                self.no_writes.set()
+
+    async def _write(self, request: Request) -> Response:
         try:
             second, retention_ms = _is_version_2(request), _retention_ms(request)
             visit = users.parse_credentials(request, self._only_tls)

@@ -50,6 +50,14 @@ def decompress(block: bytes, bytes_max: int) -> bytes:
     return bytes(ffi.buffer(out))
 
 
+def encode_xor_chunks(times: bytes, values: bytes) -> bytes:
+    """Encodes samples for streamed remote read (csrc/series/xorchunk.h). Each time and each value has 8 bytes."""
+    assert len(times) == len(values)
+    count = len(times) // 8
+    out = ffi.new("uint8_t[]", lib.xorchunk_bytes_max(count))
+    return bytes(ffi.buffer(out, lib.xorchunk_encode(times, values, count, out)))
+
+
 def decode_request_body(body: bytes, second: bool, retention_ms: int = 0) -> SampleCommands:
     """Decodes a body, of protocol version 2 if `second` is set. Raises ValueError if it is malformed."""
     out = ffi.new("nd_metrics_out *")

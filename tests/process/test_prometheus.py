@@ -1,6 +1,7 @@
 """A real Prometheus writes to three nodes while one is killed, and a second one gets the same results through them."""
 
 import json
+import random
 import signal
 import subprocess
 import time
@@ -12,8 +13,9 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.clients import remoteread, remotewrite
 from tests.process.cluster import three_nodes
-from tests.process.node import wait_for
+from tests.process.node import Node, wait_for
 from tools.support.ports import free_ports
 
 PROGRAM = Path(__file__).resolve().parents[2] / "build/prometheus/usr/bin/prometheus"
@@ -41,6 +43,7 @@ def prometheus(directory: Path, port: int, configuration: dict[str, Any]) -> Ite
         "--config.file=prometheus.yml",
         "--storage.tsdb.path=data",
         f"--web.listen-address=127.0.0.1:{port}",
+        "--web.enable-remote-write-receiver",
     ]
     with subprocess.Popen(argv, cwd=directory) as process:
         try:
@@ -97,3 +100,24 @@ def test_a_second_prometheus_reads_what_the_first_wrote(tmp_path: Path) -> None:
             for query in QUERIES:
                 assert evaluate(second, query, **span) == evaluate(first, query, **span), query
             assert not evaluate(first, "prometheus_remote_storage_samples_failed_total > 0")
+
+
+def test_streamed_chunks_have_the_bytes_that_prometheus_makes(tmp_path: Path) -> None:
+    chance, port = random.Random(1), free_ports(1)
+    ts = int(time.time()) // 7200 * 7_200_000  # Prometheus cuts its chunks at these times
+    steps = [1, 8193, 1, 8194, 2, 65_538, 2, 524_290, 1, 524_290, 1, *chance.choices([1000, 1000, 1003], k=17)]
+    values = [0.0, 0.0, 1.0, 3.0, 2.0, -5e-324, 5e-324, 0.0, 5e-324, remoteread.NAN, remotewrite.STALE, float("inf")]
+    samples = [
+        (ts := ts + step, value)
+        for step, value in zip(steps, values + [chance.random() for _ in range(16)], strict=True)
+    ]
+    body = remotewrite.request_v1(({"__name__": "same"}, samples))
+    with Node(tmp_path / "node").start() as node, prometheus(tmp_path / "witness", port, {}):
+        answers = []
+        for store in node.http_port, port:
+            place = f"http://127.0.0.1:{store}/api/v1/write"
+            httpx.post(place, content=body, headers=remotewrite.FIRST, verify=False).raise_for_status()
+            [(_, _, [chunk])] = remoteread.frames(store, [("__name__", "=", "same")])
+            *bounds, data = remoteread.fields(chunk, 1, 2, 3, 4)
+            answers.append((bounds, data.rstrip(b"\0")))
+        assert answers[0] == answers[1]

@@ -22,6 +22,7 @@ from tests.process.node import Node, wait_for
 
 pytestmark = pytest.mark.process
 MINUTE = 60_000
+both_responses = pytest.mark.parametrize("fetch", [remoteread.read, remoteread.read_chunks])
 
 
 @pytest.fixture(scope="module")
@@ -95,11 +96,12 @@ def test_users_write_what_they_may(node: Node) -> None:
     assert read(node, "__name__=mine") == [[(1, "1.0")]] and read(node, "__name__=other") == []
 
 
-def test_every_value_is_read_back_with_its_bits(node: Node) -> None:
+@both_responses
+def test_every_value_is_read_back_with_its_bits(node: Node, fetch) -> None:
     values = [float("inf"), made.STALE, remoteread.NAN, float("-inf"), 0.1, -0.0, 5e-324, 1.7976931348623157e308, 0.0]
     labels = {"__name__": "bits", "odd": "(a,\"b\" 'é')\n" * 20}
     assert send(node, made.request_v1((labels, enumerate(values)))).status_code == 204
-    [(found, samples)] = remoteread.read(node.http_port, ("odd", "=", labels["odd"]), first=-5)
+    [(found, samples)] = fetch(node.http_port, ("odd", "=", labels["odd"]), first=-5)
     assert found == labels
     assert [struct.pack("<qd", *one) for one in samples] == [struct.pack("<qd", *one) for one in enumerate(values)]
 
@@ -113,6 +115,9 @@ def test_every_value_is_read_back_with_its_bits(node: Node) -> None:
         ([("__name__", "=", "busy"), ("pod", "!=", "web-1")], ["", "old-web-3", "web-é"]),
         ([("pod", "=", ""), ("__name__", "=", "busy")], [""]),
         ([("pod", "=", "web-1"), ("pod", "=", "old-web-3")], []),
+        ([("__name__", "=", "busy"), ("pod", "=~", "^(old-)?web\\-(1|3)$")], ["old-web-3", "web-1"]),
+        ([("__name__", "=~", "busy|idle"), ("pod", "=~", "web\\-(1|é|9)")], ["web-1", "web-é"]),
+        ([("__name__", "=", "busy"), ("pod", "=~", "web-1|")], ["", "web-1"]),
     ],
 )
 def test_matchers_select_as_in_prometheus(node: Node, matchers: list[remoteread.Matcher], pods: list[str]) -> None:
@@ -121,14 +126,38 @@ def test_matchers_select_as_in_prometheus(node: Node, matchers: list[remoteread.
     assert sorted(labels.get("pod", "") for labels, _ in remoteread.read(node.http_port, *matchers)) == pods
 
 
-def test_series_continue_over_pages(node: Node) -> None:
+@both_responses
+def test_series_continue_over_pages(node: Node, fetch) -> None:
     lengths = [PAGE_SAMPLES, 2 * PAGE_SAMPLES + 7, *range(1, 40)]
     written = {str(length): [(at, at / 4) for at in range(length)] for length in lengths}
     assert send(node, made.request_v1(*(({"long": name}, one) for name, one in written.items()))).status_code == 204
     for first, last in ((0, remoteread.EVER), (20, 19 + PAGE_SAMPLES), (9, 8)):
-        found = remoteread.read(node.http_port, ("long", "!=", ""), first=first, last=last)
+        found = fetch(node.http_port, ("long", "!=", ""), first=first, last=last)
         wanted = [(name, some) for name, one in written.items() if (some := one[first : last + 1])]
         assert sorted((labels["long"], samples) for labels, samples in found) == sorted(wanted)
+
+
+def test_a_read_keeps_to_its_hints(node: Node) -> None:
+    assert send(node, made.request_v1(({"__name__": "hinted"}, [(at, 1) for at in range(100)]))).status_code == 204
+    for hints, times in (((20, 22), [20, 21, 22]), ((5, 11), [10, 11]), ((89, 95), [89, 90])):
+        [(_, samples)] = remoteread.read(node.http_port, ("__name__", "=", "hinted"), first=10, last=90, hints=hints)
+        assert [ts for ts, _ in samples] == times
+
+
+def test_large_responses_are_whole_and_their_chunks_are_sorted(node: Node) -> None:
+    written = [{"__name__": "wide", "text": f"{n:30000}"} for n in range(100)]
+    written += [
+        {"__name__": "wide", "a": "1"},
+        {"__name__": "wide", "a": "1", "b": "1"},
+        {"__name__": "wide", "a": "10"},
+    ]
+    assert send(node, made.request_v1(*((labels, [(1, 1)]) for labels in written))).status_code == 204
+    written.sort(key=lambda labels: sorted(labels.items()))
+    query = ("__name__", "=", "wide")
+    found = remoteread.read(node.http_port, query)
+    assert sorted(found, key=lambda series: sorted(series[0].items())) == [(labels, [(1, 1)]) for labels in written]
+    frames = remoteread.frames(node.http_port, [query], [query, ("b", "=", "1")])
+    assert [frame[:2] for frame in frames] == [*((0, labels) for labels in written), (1, written[1])]
 
 
 def test_users_read_what_they_may(node: Node) -> None:
@@ -139,25 +168,27 @@ def test_users_read_what_they_may(node: Node) -> None:
         (hidden,) = link.keys("hidden:*")
 
     def status(name: str, *auth: str) -> int:
-        return remoteread.post(node.http_port, remoteread.request([("__name__", "=", name)]), auth).status_code
+        return remoteread.post(node.http_port, remoteread.request([("__name__", "=~", name)]), auth).status_code
 
     assert (status("shown", "panel", "secret"), status("hidden", "panel", "secret")) == (200, 403)
     assert (status("shown", "sender", "secret"), status("shown", "panel", "wrong")) == (403, 401)
+    with redis.Redis(port=node.port) as link:
+        wait_for(lambda: hidden.decode() in str(link.execute_command("ACL", "LOG")), "the denial")
     with node.client(username="panel", password="secret") as link, pytest.raises(redis.exceptions.NoPermissionError):
         link.execute_command("TS.MRANGE nd.page 9 0 0 9", hidden)
 
 
 def test_reads_that_are_malformed_or_too_large_are_refused(node: Node) -> None:
-    wide = [({"__name__": "wide", "text": f"{n:60000}"}, [(1, 1)]) for n in range(12)]
-    assert send(node, made.request_v1(*wide)).status_code == 204
+    long = [({"__name__": "long_labels", "text": f"{n:60000}"}, [(1, 1)]) for n in range(12)]
+    assert send(node, made.request_v1(*long)).status_code == 204
     for body, status, why in (
         (b"", 400, "damaged"),
         (made.snappy_literals(b"\x0a\x7fcut off"), 400, "damaged"),
-        (made.snappy_literals(b"\x10\x01"), 400, "SAMPLES"),
+        (made.snappy_literals(b"\x10\x02"), 400, "SAMPLES"),
         (remoteread.request([("a", "=~", "(")]), 400, "regular expression"),
         (remoteread.request([("a", "=", "b")] * 101), 400, "100 matchers"),
         (made.encode_varint(1 << 30), 413, "1 MiB"),
-        (remoteread.request(*[[("__name__", "=", "wide")]] * 100), 413, "64 MiB"),
+        (remoteread.request(*[[("__name__", "=", "long_labels")]] * 100, chunks=True), 413, "64 MiB"),
     ):
         answer = remoteread.post(node.http_port, body)
         assert answer.status_code == status and why in answer.text

@@ -257,7 +257,9 @@ static void cmd_nd_series(nd_cmd *c)
     if (cmd_is_word(cmd_arg(c, 3), "list"))
         series_table_list(c);
     else if (cmd_is_word(cmd_arg(c, 3), "match"))
-        series_table_match(c);
+        series_table_match(c, false);
+    else if (cmd_is_word(cmd_arg(c, 3), "matchsets"))
+        series_table_match(c, true);
     else if (cmd_is_word(cmd_arg(c, 3), "page"))
         series_table_reply_sample_page(c);
     else

@@ -7,6 +7,7 @@
 
 #define OWN_NUMBERS 0x80000000u /* a flag in the command's number that gives index pages their own names */
 #define STALE_CHECKS 2          /* entries checked for staleness whenever one is added */
+#define LOOKUPS_PER_ENTRY 4     /* so many lookups in the index cost as much as the visit of one entry */
 
 const nd_arg series_index_name = {(const uint8_t *)"series", 6};
 static const nd_arg first_key = {(const uint8_t *)"", 1};
@@ -382,20 +383,57 @@ static void scan_unindexed(search *w, nd_coll *index)
         c->all_indexed[w->vshard] = complete && !cmd_stopped(c);
 }
 
+/* Returns the number of entries with this label and value. */
+static uint64_t count_entries(nd_coll *h, nd_reply *scratch, const nd_arg *label, const nd_arg *value)
+{
+    nd_place first, end;
+    nd_arg prefix = entry_prefix(scratch, label, value);
+    nd_coll_find(h, ND_TREE_MAIN, &prefix, &first);
+    while (prefix.len > 1 && scratch->buf[prefix.len - 1] == 0xFF)
+        prefix.len--;
+    scratch->buf[prefix.len - 1]++;
+    nd_coll_find(h, ND_TREE_MAIN, &prefix, &end);
+    return end.rank - first.rank;
+}
+
+static bool names_values(const series_filter *f) { return f->n && !f->not; }
+
+/* Returns the filter whose values lead to the fewest entries, or NULL if none names values. A filter is not counted if
+ * that takes more lookups than it could save. */
+static const series_filter *most_selective(search *w, nd_coll *h, nd_reply *scratch)
+{
+    const series_filter *best = NULL, *end = w->f->v + w->f->n;
+    uint32_t candidates = 0;
+    uint64_t fewest = UINT64_MAX;
+    for (const series_filter *f = w->f->v; f < end; f++)
+        candidates += names_values(f);
+    for (const series_filter *f = w->f->v; f < end; f++) {
+        if (!names_values(f) || f->n >= fewest)
+            continue;
+        uint64_t entries = 0;
+        for (uint32_t i = 0; i < f->n && entries < fewest && candidates > 1; i++)
+            entries += count_entries(h, scratch, &f->label, &f->values[i]);
+        w->entries += f->n / LOOKUPS_PER_ENTRY;
+        if (entries < fewest) {
+            best = f;
+            fewest = entries;
+        }
+    }
+    return best;
+}
+
 uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx)
 {
     search w = {c, vshard, db, f, fn, ctx, 0};
     nd_coll h;
     nd_reply begin;
-    const series_filter *by = NULL;
     const bool has_index = !c->fatal && open_index(c, vshard, &h);
     if (f->unlabelled && !c->fatal && !(c->all_indexed && c->all_indexed[vshard]))
         scan_unindexed(&w, has_index ? &h : NULL);
     if (!has_index || c->fatal)
         return w.entries;
-    for (uint32_t i = 0; i < f->n; i++)
-        by = !by && f->v[i].n && !f->v[i].not ? &f->v[i] : by;
     nd_reply_init(&begin);
+    const series_filter *by = most_selective(&w, &h, &begin);
     if (!by)
         visit_entries(&w, &h, &(nd_arg){(const uint8_t *)"", 0}, true);
     for (uint32_t i = 0; by && i < by->n; i++) {

@@ -72,19 +72,35 @@ static void list_with_all_labels(void *ctx, series *s, const series_extra *x)
     }
 }
 
-void series_table_match(nd_cmd *c)
+/* Parses the labels of MATCH or, with `has_sets`, of MATCHSETS. The caller frees the result's `v`. */
+static series_filters parse_wanted_labels(nd_cmd *c, bool has_sets)
+{
+    series_filters filters = {.v = calloc(c->argc, sizeof *filters.v)};
+    ND_ASSERT(filters.v);
+    for (uint32_t i = MATCH_LABELS; i < c->argc && !cmd_stopped(c);) {
+        const uint32_t first_value = i + 1 + has_sets;
+        if (first_value >= c->argc) {
+            cmd_error(c, ERR_SYNTAX);
+            break;
+        }
+        const uint32_t n = has_sets ? (uint32_t)cmd_arg_in_range(c, i + 1, 1, c->argc - first_value, ERR_SYNTAX) : 1;
+        filters.v[filters.n++] =
+            (series_filter){.label = c->argv[i], .values = (nd_arg *)&c->argv[first_value], .n = n};
+        i = first_value + n;
+    }
+    return filters;
+}
+
+void series_table_match(nd_cmd *c, bool has_sets)
 {
     const size_t at = c->reply->len;
-    if (c->argc < MATCH_LABELS || (c->argc - MATCH_LABELS) % 2) {
+    if (c->argc < MATCH_LABELS) {
         cmd_error(c, ERR_SYNTAX);
         return;
     }
     uint32_t vshard = (uint32_t)cmd_arg_in_range(c, MATCH_VSHARD, c->vshard_first, c->vshard_last, ERR_SYNTAX);
     listing l = {.c = c, .first = cmd_arg_in_range(c, MATCH_FIRST, 0, INT64_MAX, ERR_SYNTAX)};
-    series_filters filters = {.v = calloc(c->argc, sizeof *filters.v)};
-    ND_ASSERT(filters.v);
-    for (uint32_t i = MATCH_LABELS; i < c->argc; i += 2)
-        filters.v[filters.n++] = (series_filter){.label = c->argv[i], .values = (nd_arg *)&c->argv[i + 1], .n = 1};
+    const series_filters filters = parse_wanted_labels(c, has_sets);
     uint64_t entries = 0;
     while (vshard <= c->vshard_last && entries < MATCH_ENTRIES && c->reply->len - at < MATCH_BYTES && !cmd_stopped(c))
         entries += series_find(c, vshard++, 0, &filters, list_with_all_labels, &l);

@@ -9,8 +9,9 @@
  * this one on. The reply has each series' key and label values, and ends with the vShard at which to resume. */
 void series_table_list(nd_cmd *c);
 /* nd.series 0 2 MATCH vshard first [label value] …: like LIST, for the series that have these labels and a sample at or
- * after `first`. The first label chooses the index entries. Each key is followed by an array of all names and values. */
-void series_table_match(nd_cmd *c);
+ * after `first`. Each key is followed by an array of all names and values.
+ * nd.series 0 2 MATCHSETS vshard first [label count value …] …, from apply level 14 on, allows several values for a label. */
+void series_table_match(nd_cmd *c, bool has_sets);
 /* nd.series 0 2 PAGE samples resume first last key …: the samples between two times, series by series, of the first one from `resume` on. The
  * reply has three strings: the number of samples (u32) of each series that was begun, all times (i64), and all values (f64). The last series
  * may have more if the page has as many samples as were asked for. A key that holds no series any more has none. */

@@ -1,7 +1,7 @@
 """The two forms of TS.MRANGE by which remote read (nodedb_node/admin/remoteread.py) lists series and reads their
 samples, a bounded amount at a time. Does I/O: it calls the groups' leaders.
 
-    TS.MRANGE nd.match vshard first LABELS [label value ...]
+    TS.MRANGE nd.match vshard first LABELS [label count value ...] ...
     TS.MRANGE nd.page samples resume first last key [key ...]
 
 csrc/commands/series/table.h describes the arguments and replies. Invariant: a user gets neither the labels nor the
@@ -17,6 +17,7 @@ from nodedb_node.membership import levels
 from nodedb_node.routing.table import vshard_of_slot
 from workers import resp
 from workers.frontend.context import HandlerContext
+from workers.frontend.handlers.connection import client_line_for
 from workers.frontend.handlers.keyspace import DIGITS_MAX, call_leader
 
 DENIED = "NOPERM current user doesn't have read permission to one or more keys that match the specified filter"
@@ -37,12 +38,27 @@ async def _match(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     vshard, first, keyword, *labels = argv[2:]
     if keyword != b"LABELS" or not vshard.isdigit() or len(vshard) > DIGITS_MAX:
         raise resp.ReplyError(SYNTAX)
+    form = b"matchsets"
+    if ctx.search.sidecar.cluster_apply_level < levels.LABEL_SETS:
+        form, labels = b"match", _single_values(labels)
     group, parser = _group_of(ctx, int(vshard)), ReplyParser()
-    reply = await call_leader(ctx, group.start, [*HEAD, b"match", vshard, first, *labels], group.stop)
+    reply = await call_leader(ctx, group.start, [*HEAD, form, vshard, first, *labels], group.stop)
     parser.feed(reply)
     (listed,) = parser.take(1) or []
     _check_access(ctx, argv[0], listed[:-1:2])
     return reply
+
+
+def _single_values(labels: list[bytes]) -> list[bytes]:
+    """Returns the name and value of each label that has only one. The caller of nd.match checks the others itself."""
+    pairs: list[bytes] = []
+    while labels:
+        if len(labels) < 3 or not labels[1].isdigit() or len(labels[1]) > DIGITS_MAX:
+            raise resp.ReplyError(SYNTAX)
+        if int(labels[1]) == 1:
+            pairs += labels[0], labels[2]
+        labels = labels[2 + int(labels[1]) :]
+    return pairs
 
 
 async def _page(ctx: HandlerContext, argv: list[bytes]) -> bytes:
@@ -69,8 +85,12 @@ def _group_of(ctx: HandlerContext, vshard: int) -> range:
 
 def _check_access(ctx: HandlerContext, command: bytes, keys: list[bytes]) -> None:
     known, name = ctx.access.find_user(ctx.user), command.decode().lower()
-    if known is None or not all(known.user.may_read(key, name) for key in keys):
+    if known is None:
         raise resp.ReplyError(DENIED)
+    for key in keys:
+        if not known.user.may_read(key, name):
+            ctx.access.note_denial("key", key, ctx.user, client_line_for(ctx.session, ctx.client_line()))
+            raise resp.ReplyError(DENIED)
 
 
 FORMS = {b"nd.match": _match, b"nd.page": _page}
