@@ -112,7 +112,7 @@ def test_streamed_chunks_have_the_bytes_that_prometheus_makes(tmp_path: Path) ->
         for step, value in zip(steps, values + [chance.random() for _ in range(16)], strict=True)
     ]
     body = remotewrite.request_v1(({"__name__": "same"}, samples))
-    with Node(tmp_path / "node").start() as node, prometheus(tmp_path / "witness", port, {}):
+    with Node(tmp_path).start() as node, prometheus(tmp_path / "witness", port, {}):
         answers = []
         for store in node.http_port, port:
             place = f"http://127.0.0.1:{store}/api/v1/write"
