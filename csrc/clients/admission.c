@@ -70,7 +70,7 @@ void admission_charge(nd_engine *e, conn *c)
 
 void admission_release(nd_engine *e, conn *c, slot *s)
 {
-    if ((s->state != SLOT_PENDING && s->state != SLOT_QUEUED) || !s->cost)
+    if (!s->state || s->state == SLOT_READY || !s->cost)
         return;
     wait_remove_admitted(&e->waits, &c->wait, s->cost);
     s->cost = 0;

@@ -4,8 +4,6 @@
 #include "clients/progress.h"
 #include "clients/window.h"
 
-#define BEHIND_MAX 67108864 /* above so many unsent reply bytes for a worker, reads that cannot wait are refused */
-
 bool peer_has_room(nd_engine *e, uint32_t worker, size_t more)
 {
     uint64_t outstanding = e->backpressure[worker].outstanding;
@@ -22,11 +20,6 @@ void peer_pause_client(nd_engine *e, uint32_t worker, conn *c)
     wait_begin(&e->waits, &c->wait, queue_for(e, worker));
     if (worker == e->cfg.self)
         e->waits.backlog.gather_max = e->cfg.gather_bytes_max / 2;
-}
-
-bool peer_is_behind(const nd_engine *e, const dest *to)
-{
-    return to->src != SRC_LOCAL && !(to->src & SRC_REMOTE) && e->backpressure[to->src - 1].behind > BEHIND_MAX;
 }
 
 void peer_resume_clients(nd_engine *e, uint32_t worker) { conn_resume_queue(e, queue_for(e, worker)); }

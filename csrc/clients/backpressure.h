@@ -33,7 +33,6 @@ struct backpressure {     /* one for each worker */
 bool peer_has_room(nd_engine *e, uint32_t worker, size_t bytes); /* whether a command of this size fits */
 void peer_pause_client(nd_engine *e, uint32_t worker, conn *c);  /* until that worker, or this worker's log, has room */
 void peer_account_reply(nd_engine *e, slot *s);                  /* the slot's command is no longer outstanding */
-bool peer_is_behind(const nd_engine *e, const dest *to);         /* whether too many replies wait for that worker */
 void peer_resume_clients(nd_engine *e, uint32_t worker);         /* resumes the held connections */
 void log_resume_writers(nd_engine *e); /* before each flush: clients that wait for log space resume when half is free */
 /* These enclose the queues' progress reports. If the backlog or the store is full and stuck, the second sets e->waits.backlog.late. */

@@ -177,7 +177,6 @@ void conn_close(nd_engine *e, conn *c)
         slot *s = &c->slots[q & (c->slots_cap - 1)];
         peer_account_reply(e, s);
         admission_release(e, c, s);
-        reply_slot_clear(c, s);
     }
     window_on_client_gone(e, c);
     if (c->ssl)
@@ -187,6 +186,8 @@ void conn_close(nd_engine *e, conn *c)
     close(c->fd); /* closing the last copy also removes the socket from the epoll set */
     access_release_conn(c);
     e->hooks->ended(e, c);
+    for (uint32_t q = c->head; q != c->tail; q++)
+        reply_slot_clear(c, conn_slot_at(c, q));
     nd_resp_free(&c->scan);
     nd_reply_free(&c->out);
     free(c->in.p);
@@ -322,7 +323,7 @@ static void drain_ready_replies(nd_engine *e, conn *c)
     conn_on_drained(e, c);
 }
 
-static bool is_outage_error(const uint8_t *p, size_t n)
+bool reply_is_outage_error(const uint8_t *p, size_t n)
 {
     static const char *const codes[] = {"-UNKNOWN ", "-TRYAGAIN ", "-DEADLINE ", "-CLUSTERDOWN "};
     for (uint32_t i = 0; i < sizeof codes / sizeof *codes; i++)
@@ -331,12 +332,12 @@ static bool is_outage_error(const uint8_t *p, size_t n)
     return false;
 }
 
-/* Notes that a write was lost, or may have been. Under strict order no later write may take effect. More of them may be
- * on their way, so the connection is closed, as it would be if the whole server had crashed. */
-static void enforce_order_after_lost_write(const nd_engine *e, conn *c)
+/* Notes that a command has failed in an outage. Under strict order, no write may take effect after one that was lost. More of
+ * them may be on their way, so the connection is closed, as it would be if the whole server had crashed. */
+static void note_outage(const nd_engine *e, conn *c, const slot *s)
 {
     c->interrupted = true;
-    if (!e->cfg.strict_order || c->sidecar)
+    if (!e->cfg.strict_order || c->sidecar || !s->write)
         return;
     c->closing = c->lingers = true;
     c->solo = c->solo == SOLO_WAITS ? SOLO_NONE : c->solo;
@@ -347,8 +348,7 @@ static void complete_merged_slot(nd_engine *e, conn *c, slot *s, const uint8_t *
 {
     if (s->peer)
         window_add_unacknowledged(e, c, s->peer - 1u, n);
-    s->state = SLOT_QUEUED;
-    e->hooks->merged(e, c, p, n);
+    e->hooks->merged(e, c, s, p, n);
 }
 
 /* Call when a reply has been replaced. The other worker has counted its original size in the connection's window. */
@@ -386,6 +386,8 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
         complete_merged_slot(e, c, s, p, n);
         return;
     }
+    if (s->u.request.queue)
+        e->hooks->slot_freed(e, c, s->u.request.queue);
     if (s->cost)
         admission_complete(e, c, s, n);
     c->timing.peer = (uint8_t)s->peer;
@@ -411,8 +413,8 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
     }
     if (__builtin_expect(n && p[0] == '-', 0)) {
         error_stats_count(e, c, p + 1, n - 1);
-        if (s->write && is_outage_error(p, n))
-            enforce_order_after_lost_write(e, c);
+        if (reply_is_outage_error(p, n))
+            note_outage(e, c, s);
     }
     if (seq == c->head) {
         nd_reply_raw(&c->out, p, n);
@@ -437,7 +439,7 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
     budget_update_conn_memory(e, c);
     /* epoll does not report input that was read but not parsed, so the connection must be resumed. */
     const bool has_input = (c->muted || c->in.len || c->more) && c->python == PY_NONE && !c->solo && !c->closing;
-    if (c->pipeline || large_reply_is_next(c) || (has_input && c->tail - c->head < SLOTS_MAX / 2))
+    if (c->pipeline_bytes || large_reply_is_next(c) || (has_input && c->tail - c->head < SLOTS_MAX / 2))
         conn_resume(e, c);
 }
 
@@ -647,7 +649,7 @@ void conn_flush(nd_engine *e, conn *c)
             return;
         }
     }
-    if (c->full && (conn_has_output_room(e, c) || (c->pipeline && left == 0))) {
+    if (c->full && (conn_has_output_room(e, c) || (c->pipeline_bytes && left == 0))) {
         c->full = false;
         conn_resume(e, c);
     }

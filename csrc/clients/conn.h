@@ -34,6 +34,7 @@ typedef struct slot {
     bool write : 1;
     bool merged : 1;   /* the reply is that of several operations (conn_hooks.merged) */
     bool is_alone : 1; /* the command is small, and no other was in flight when it was admitted */
+    bool is_late : 1;  /* later commands were sent before it (window.c) */
     uint8_t room : 2;  /* enum reply_room */
     uint16_t peer;     /* forwarded to worker peer - 1; 0 = here */
     uint32_t start_ms;
@@ -45,16 +46,21 @@ typedef struct slot {
     union {
         uint8_t small[20];
         uint8_t *big;
-        uint32_t withheld_bytes; /* with ROOM_WANTED */
+        struct {                      /* until the reply has come */
+            struct slot_queue *queue; /* of its key slot (turn/pipeline.h), or NULL */
+            uint32_t withheld_bytes;  /* with ROOM_WANTED */
+            uint16_t key_slot;
+        } request;
     } u;
 } slot;
-/* SLOT_QUEUED: the operation waits in the connection's queue (turn/pipeline.h), and has no deadline yet. */
-enum { SLOT_PENDING = 1, SLOT_READY = 2, SLOT_QUEUED = 3 };
+/* In the last two states, the operation has no deadline yet. It is in the connection's ordered queue, or waits only for its key
+ * slot or its run (turn/pipeline.h). */
+enum { SLOT_PENDING = 1, SLOT_READY = 2, SLOT_QUEUED = 3, SLOT_WAITING = 4 };
 
-typedef struct write_run { /* the command and the vShard that consecutive plain writes share */
-    const nd_cmdrow *row;  /* NULL if the commands differ */
-    uint32_t vshard;       /* ND_VSHARD_NONE if the vShards differ */
-} write_run;
+typedef struct pending_writes { /* the command and the key slot that consecutive plain writes share */
+    const nd_cmdrow *row;       /* NULL if the commands differ */
+    uint32_t key_slot;          /* ND_SLOTS if the slots differ */
+} pending_writes;
 
 typedef struct conn_timing { /* latency.h; the times are those of nd_clock_us, and 0 means none */
     uint64_t ready_us;       /* since when input is known to be in the socket */
@@ -130,26 +136,25 @@ struct conn {
     uint64_t *unacknowledged; /* by worker: reply bytes not yet acknowledged to it (window.c); may be NULL */
     bool acknowledges;        /* some worker's count is large enough to acknowledge */
     uint32_t slots_cap, head, tail;
-    write_run run;             /* the writes since `writing` was last 0 */
-    struct pipeline *pipeline; /* the operations that wait for earlier ones (turn/pipeline.h), or NULL */
-    size_t pipeline_bytes;
-    uint32_t merge_allowance; /* see turn/pipeline_merge.c; 0 before the first merge */
+    pending_writes pending_writes; /* the writes since `writing` was last 0 */
+    struct pipeline *pipeline;     /* the operations that wait for earlier ones (turn/pipeline.h), or NULL */
+    size_t pipeline_bytes;         /* of those operations */
+    uint32_t merge_allowance;      /* see turn/pipeline_merge.c; 0 before the first merge */
     bool expects_merge; /* its last pipeline had a write that waited, so the next one queues its first write too */
-    bool interrupted;   /* a write has failed for lack of a worker or leader since `pipeline` was created */
+    bool interrupted;   /* a command has failed for lack of a worker or leader since `pipeline_bytes` was 0 */
     nd_arg *py_argv;
     uint8_t *py_bytes;
     uint32_t py_argc;
     char py_name[32];
     const nd_cmdrow *last; /* the client's most recent command */
     uint8_t db;            /* the database of its commands */
-    uint8_t scripts; /* SCRIPTS_*: all commands that it waits for are scripts, which keep their order by themselves */
-    bool asked;      /* Python has already fetched what it could for the current command */
-    bool piped;      /* more input follows the current command */
-    bool named;      /* the keys of the current or kept command have their database prefix already */
-    bool sidecar;    /* the client is a sidecar process */
-    bool of_graphs;  /* the client is the graph process, which may name the keys of the hidden database */
-    bool of_tables;  /* the client is an SQL process, which may write the keys of owned tables */
-    uint8_t quiet;   /* ND_QUIET_* or QUIET_THIS: only the first `unsuppressed` bytes of out are sent */
+    bool asked;            /* Python has already fetched what it could for the current command */
+    bool piped;            /* more input follows the current command */
+    bool named;            /* the keys of the current or kept command have their database prefix already */
+    bool sidecar;          /* the client is a sidecar process */
+    bool of_graphs;        /* the client is the graph process, which may name the keys of the hidden database */
+    bool of_tables;        /* the client is an SQL process, which may write the keys of owned tables */
+    uint8_t quiet;         /* ND_QUIET_* or QUIET_THIS: only the first `unsuppressed` bytes of out are sent */
     size_t unsuppressed;
     nd_acl_user *user;  /* NULL = nothing is checked */
     uint32_t reviews;   /* how often its user may have lost rights (conn_hooks.review) */
@@ -159,12 +164,6 @@ struct conn {
     uint64_t unauthenticated_us; /* since when it has been unauthenticated */
 };
 enum { QUIET_THIS = 3 }; /* the command under way gets no reply, the next one does (clients.h) */
-enum {                   /* where the scripts are that a connection waits for (eval.h) */
-       SCRIPTS_NONE = 0,
-       SCRIPTS_HERE = 1,  /* in this worker's queue */
-       SCRIPTS_APART = 2, /* at the coordinator */
-       SCRIPTS_LOCKED = 3 /* waiting for a lock or for optimistic reads; further ones must wait for the replies */
-};
 enum { PY_NONE = 0, PY_WAITS = 1, PY_RUNS = 2 };
 /* In the last three states, conn_hooks.answered gets the reply first. */
 enum { SOLO_NONE = 0, SOLO_WAITS = 1, SOLO_RUNS = 2, SOLO_WATCHES = 3, SOLO_BLOCKS = 4, SOLO_UNLISTED = 5 };
@@ -181,7 +180,8 @@ typedef struct conn_hooks {
     /* Inspects or replaces any reply while the connection has an `undivided` request. */
     void (*divided)(nd_engine *e, conn *c, uint32_t seq, const uint8_t **p, size_t *n);
     /* Receives the reply for a slot whose `merged` flag is set. */
-    void (*merged)(nd_engine *e, conn *c, const uint8_t *p, size_t n);
+    void (*merged)(nd_engine *e, conn *c, slot *s, const uint8_t *p, size_t n);
+    void (*slot_freed)(nd_engine *e, conn *c, struct slot_queue *q); /* any other request of this queue is answered */
     void (*replied)(nd_engine *e, const dest *to, const uint8_t *p, size_t n); /* a reply for another worker */
     void (*told)(nd_engine *e, const dest *to, const uint8_t *p, size_t n);    /* a reply to an internal request */
 } conn_hooks;
@@ -236,6 +236,7 @@ uint16_t conn_allowed_staleness(const nd_engine *e,
 bool conn_slot_is_pending(const conn *c, uint32_t seq); /* whether that slot is pending */
 slot *conn_reserve_reply_slot(nd_engine *e, conn *c, bool write, uint32_t peer_number);
 void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, size_t n);
+bool reply_is_outage_error(const uint8_t *p, size_t n); /* whether it reports a missing worker or leader */
 void conn_reply_text(nd_engine *e, conn *c, const char *error);
 void conn_schedule_flush(nd_engine *e, conn *c);
 /* Sends a pushed message, after the reply that is under way. */

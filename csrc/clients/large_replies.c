@@ -22,7 +22,7 @@ void large_reply_on_withheld(nd_engine *e, conn *c, uint32_t worker, uint32_t se
     }
     slot *s = conn_slot_at(c, seq);
     s->room = ROOM_WANTED;
-    s->u.withheld_bytes = size;
+    s->u.request.withheld_bytes = size;
     conn_resume(e, c);
 }
 
@@ -30,13 +30,13 @@ void large_reply_request_memory(nd_engine *e, conn *c)
 {
     slot *s = conn_slot_at(c, c->head);
     const int answer =
-        waits_for(&c->wait, WAIT_MEMORY) ? BUDGET_WAIT : budget_request_memory(e, c, s->u.withheld_bytes, true);
+        waits_for(&c->wait, WAIT_MEMORY) ? BUDGET_WAIT : budget_request_memory(e, c, s->u.request.withheld_bytes, true);
     if (answer == BUDGET_NO) {
         const dest to = {.conn = c->idx, .gen = c->origin.gen, .seq = c->head, .src = SRC_LOCAL};
         deliver_error(e, &to, e->texts[ND_TEXT_OVERLOAD]);
     } else if (answer == BUDGET_YES) {
         s->room = ROOM_GRANTED;
-        c->reserved = s->u.withheld_bytes;
+        c->reserved = s->u.request.withheld_bytes;
         budget_update_conn_memory(e, c);
         window_grant_room(e, c, s->peer - 1u);
     }

@@ -6,9 +6,11 @@
  * small. Replies that wait in their slots for an earlier one are not acknowledged, so they cannot use up the memory
  * that the earlier one needs.
  *
- * A reply that is built when an entry is applied cannot wait: a value that a write returns, or a read after a write.
- * Its size is reserved in advance, from the stored value or the client's own pending writes, and the client's next
- * command waits instead.
+ * A command that has waited for its key slot (turn/pipeline.h) may arrive after later ones, whose replies have used up the
+ * window. When it is the client's oldest, its worker says so (TAKEN_OLDEST), and it passes the parked commands.
+ *
+ * A reply that is built when an entry is applied cannot wait, such as a value that a write returns. Its size is reserved
+ * in advance, from the stored value, and the client's next command waits instead.
  */
 #include "clients/window.h"
 
@@ -30,6 +32,7 @@ static void queue_acknowledgement(nd_engine *e, uint32_t worker, const conn *c, 
     put32(p, c->idx);
     put32(p + 4, c->origin.gen);
     put32(p + 8, n);
+    put32(p + 12, c->head);
     b->len += TAKEN_BYTES;
     e->tells = true;
 }
@@ -46,14 +49,21 @@ void window_add_unacknowledged(nd_engine *e, conn *c, uint32_t worker, size_t n)
 
 void window_acknowledge(nd_engine *e, conn *c)
 {
-    if (!c->acknowledges || c->out.len - c->sent > e->cfg.output_bytes_max / 4)
+    if (c->out.len - c->sent > e->cfg.output_bytes_max / 4)
+        return;
+    slot *oldest = c->head != c->tail ? conn_slot_at(c, c->head) : NULL;
+    if (oldest && oldest->state == SLOT_PENDING && oldest->is_late && oldest->peer) {
+        oldest->is_late = false;
+        queue_acknowledgement(e, oldest->peer - 1u, c, TAKEN_OLDEST);
+    }
+    if (!c->acknowledges)
         return;
     c->acknowledges = false;
     for (uint32_t w = 0; w < e->cfg.workers; w++) {
         if (c->unacknowledged[w] < e->window / 4)
             continue;
         queue_acknowledgement(e, w, c,
-                              c->unacknowledged[w] < TAKEN_GONE ? (uint32_t)c->unacknowledged[w] : TAKEN_GONE - 1);
+                              c->unacknowledged[w] < TAKEN_OLDEST ? (uint32_t)c->unacknowledged[w] : TAKEN_OLDEST - 1);
         c->unacknowledged[w] = 0;
     }
 }
@@ -92,9 +102,15 @@ bool window_is_stuck(const nd_engine *e, const conn *c)
 
 /* ---- at the worker that serves it ---- */
 
+static bool is_oldest(const origin *from, size_t at)
+{
+    return from->has_oldest && at < from->parked.len &&
+           get32(from->parked.p + at + QUEUED_HEADER + 8) == from->oldest_seq;
+}
+
 static bool waits_for_reader(const nd_engine *e, const origin *from)
 {
-    return from->owed + from->promised > e->window || from->room == ROOM_WANTED;
+    return (from->owed + from->promised > e->window && !is_oldest(from, from->parked_at)) || from->room == ROOM_WANTED;
 }
 
 static bool is_window_open(const nd_engine *e, const origin *from)
@@ -139,8 +155,7 @@ void window_reserve_for_command(nd_engine *e, const nd_cmdrow *row, uint32_t vsh
     for (uint32_t n = 0; k; k = nd_cmdrow_nth_key_index(row, argv, argc, ++n)) {
         nd_row value = {0};
         int found = nd_store_get(e->store, vshard, &argv[k], (int64_t)(e->stamp >> 16), false, &value);
-        size_t size = found == 1 ? value.len : 0; /* a store error is reported when the command runs */
-        from->promised += (size > from->largest ? size : from->largest) + PROMISE_FRAME;
+        from->promised += (found == 1 ? value.len : 0) + PROMISE_FRAME; /* the command reports a store error */
     }
 }
 
@@ -161,12 +176,35 @@ bool window_park_if_full(const nd_engine *e, origin *from, const uint8_t *p, siz
 void window_reopen(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *from)
 {
     mark_waiting_for_reader(e, from);
-    if (from->parked.len && from->waiting == 0 && is_window_open(e, from))
+    if (from->parked.len && from->waiting == 0 && (from->has_oldest || is_window_open(e, from)))
         list_push(&e->backpressure[worker].reopened, conn_idx);
+}
+
+/* Moves the client's oldest command to the front, if it is parked. A reply that was withheld is asked for again later. */
+static void move_oldest_to_front(const nd_engine *e, origin *from)
+{
+    size_t at = from->parked_at;
+    while (at < from->parked.len && !is_oldest(from, at))
+        at += QUEUED_HEADER + get32(from->parked.p + at);
+    if (at == from->parked_at || at == from->parked.len)
+        return;
+    uint8_t *front = from->parked.p + from->parked_at;
+    bytes oldest = {0};
+    bytes_add(&oldest, from->parked.p + at, QUEUED_HEADER + get32(from->parked.p + at));
+    if (get32(front + 4) == PARKED_UNREAD) {
+        put32(front + 4, parking_timestamp_ms(e));
+        put32(oldest.p + 4, PARKED_UNREAD);
+    }
+    memmove(front + oldest.len, front, at - from->parked_at);
+    memcpy(front, oldest.p, oldest.len);
+    free(oldest.p);
+    from->room = ROOM_UNCHECKED;
 }
 
 const uint8_t *window_unpark(const nd_engine *e, origin *from, size_t *n)
 {
+    if (from->has_oldest && waits_for_reader(e, from))
+        move_oldest_to_front(e, from);
     mark_waiting_for_reader(e, from);
     if (is_window_open(e, from))
         drop_timed_out_commands(e, from);

@@ -3,10 +3,12 @@
 #define ND_WINDOW_H
 #include "clients/conn.h"
 
-/* An acknowledgement to a serving worker has any number of these items: u32 conn, u32 gen, u32 bytes. */
-#define TAKEN_BYTES 12
-#define TAKEN_GONE UINT32_MAX /* the client has left, so its parked commands are dropped */
-#define TAKEN_ROOM 0          /* there is room for the reply that was withheld (large_replies.h) */
+/* An acknowledgement to a serving worker has any number of these items: u32 conn, u32 gen, u32 bytes, u32 sequence
+ * number of the oldest unanswered command. */
+#define TAKEN_BYTES 16
+#define TAKEN_OLDEST (UINT32_MAX - 1) /* that command must not wait for the window */
+#define TAKEN_GONE UINT32_MAX         /* the client has left, so its parked commands are dropped */
+#define TAKEN_ROOM 0                  /* there is room for the reply that was withheld (large_replies.h) */
 /* In a queue, this precedes another worker's command: u32 bytes of the command, u32 time in ms since which it waits. */
 #define QUEUED_HEADER 8
 

@@ -1,4 +1,4 @@
-/* dest.h: the source of a command: where its reply goes, and which earlier writes it must wait for. */
+/* dest.h: the source of a command: where its reply goes, and what its client has under way. */
 #ifndef ND_DEST_H
 #define ND_DEST_H
 #include "engine/buffers.h"
@@ -38,16 +38,16 @@ typedef struct fetch_progress {
 /* Whether the client's worker has memory for a large reply (clients/large_replies.h). */
 enum reply_room { ROOM_UNCHECKED, ROOM_WANTED, ROOM_GRANTED };
 
-/* One source of commands whose reads must wait for its writes: a connection here, or one of a peer. */
+/* One source of commands: a connection here, one of a peer, or a worker of another node. */
 typedef struct origin {
     uint32_t gen;
-    uint32_t pending;    /* commands in batches: writes not yet applied, and the reads that wait for them */
+    uint32_t pending;    /* commands in batches */
     uint32_t waiting;    /* a peer's commands that wait for room */
-    bool is_overtaken;   /* a command was sent to another leader while an earlier one was pending */
-    uint64_t last_batch; /* the highest number of a batch that has taken one of its writes */
+    uint32_t oldest_seq; /* with has_oldest: the command whose reply a peer's client needs first (window.c) */
+    bool has_oldest;
+    uint64_t last_batch; /* the highest number of a batch that has taken one of them (queues/older_nodes.h) */
     uint64_t vshards;    /* bitmap of the pending commands' vShards, modulo 64; cleared when `pending` reaches 0 */
     uint64_t promised;   /* upper bound on the pending commands' reply bytes (window.c); cleared with `vshards` */
-    uint32_t largest;    /* bytes of the largest pending write; cleared with `vshards` */
     uint64_t planned_ns; /* estimated time of the pending commands (turn_time.h); cleared with `vshards` */
     uint64_t spent_ns;   /* measured time of a peer's connection since it last had to wait for another turn */
     uint64_t owed;       /* reply bytes that a peer's client has not read yet */
@@ -57,10 +57,4 @@ typedef struct origin {
     fetch_progress fetch; /* disk fetch for its next command, which blocks all later ones */
     enum reply_room room; /* for its next command, likewise */
 } origin;
-
-/* `from` may be NULL. The answer may be a false yes. */
-static inline bool has_batched_command(const origin *from, uint32_t vshard)
-{
-    return from && from->pending && (from->vshards >> (vshard & 63) & 1);
-}
 #endif

@@ -24,26 +24,17 @@ typedef struct log_tail {
     uint64_t first; /* log index of the oldest entry */
 } log_tail;
 
-typedef struct away { /* one group's commands to be forwarded, oldest first */
+typedef struct away { /* one group's commands to be forwarded, in the order of their arrival here */
     forward_cmd *first, *last;
-    forward_cmd *unsent;   /* first command not yet sent to the leader, or NULL */
-    forward_cmd *returned; /* last of the commands from batches that the log returned; they go first */
-    uint32_t sent;         /* number of commands in flight, without steps */
-    uint32_t member;       /* the member they were sent to: `leader`, or one that passes them on to it */
-    uint32_t leader;       /* the leader when they were sent */
-    uint64_t term;         /* the term when they were sent; 0 = no more are sent until they have their replies */
-    uint32_t steps_sent;   /* number of commands in flight that need no order (forward.c) */
-    uint32_t doubts;       /* number of writes whose outcome is being asked for, without distributed transactions */
-    uint32_t txn_doubts;   /* number of those */
-    uint64_t reviewed;     /* the newest term whose leader the commands have been reviewed for */
-    bool has_unasked;      /* a write in doubt may lack its question */
-    bool has_refused;      /* an unsent command may be one that must not run any more */
-    bool guests;           /* some of the commands came from other nodes; they wait to run here, or were passed on */
-    bool declined;         /* this leader's log accepts nothing at present, so do not retry at once */
-    bool has_no_steps;     /* no unsent command may overtake the others */
-    uint64_t refused;      /* the newest term in which the presumed leader denied leading */
-    uint64_t moved_ms;     /* when the queued commands last came closer to running or leaving */
-    forward_cmd *cursor;   /* the command before the one that the latest reply was for, or NULL */
+    forward_cmd *unsent; /* no command before this one waits to be sent; NULL if none does */
+    forward_cmd *cursor; /* the command before the one that the latest reply was for, or NULL */
+    uint32_t doubts;     /* number of writes whose outcome is being asked for */
+    bool has_unasked;    /* a write in doubt may lack its question */
+    bool guests;         /* some of the commands came from other nodes; they wait to run here, or were passed on */
+    bool declined;       /* this leader's log accepts nothing at present, so do not retry at once */
+    uint64_t reviewed;   /* the newest term whose leader the commands have been reviewed for */
+    uint64_t refused;    /* the newest term in which the presumed leader denied leading */
+    uint64_t moved_ms;   /* when the queued commands last came closer to running or leaving */
 } away;
 
 struct group {

@@ -3,41 +3,30 @@
 
 #include "channels/tracking.h"
 #include "groups/local/txn.h"
+#include "groups/log/batch.h"
 #include "groups/log/log_tail.h"
 #include "groups/queues/forward.h"
-#include "groups/vshard/read.h"
 #include "waiting/blocking.h"
 
-void batches_requeue_for_leader(nd_engine *e, group *g, batch *b)
+void batches_requeue_for_leader(nd_engine *e, batch *b)
 {
     for (batch *next; b; b = next) {
         next = b->next;
-        forward_requeue_batch(e, g, b, e->texts[ND_TEXT_DEPOSED]);
+        forward_requeue_batch(e, b, NOT_LEADER);
         batch_recycle(e, b);
     }
-}
-
-/* Lets a read of batch `b` wait for the batch `earlier` instead, or runs it if that is NULL. */
-static void move_or_run_read(nd_engine *e, batch *b, const op *o, origin *from, batch *earlier)
-{
-    const vshard_request req = batch_request_of(e, b, o);
-    if (earlier)
-        defer_read(e, earlier, &req, from, o->arrival_stamp);
-    else
-        run_read(e, b, o);
 }
 
 static void resubmit_command(nd_engine *e, batch *b, const op *o)
 {
     group *g = vshard_group(e, o->vshard);
-    origin *from = find_client_origin(e, &o->to);
     const vshard_request req = batch_request_of(e, b, o);
-    if (split_outdates_command(g, o->row, &o->to))
+    if (o->read)
+        forward_reply_leadership_lost(e, &o->to);
+    else if (split_outdates_command(g, o->row, &o->to))
         split_refuse_outdated_command(e, g, &o->to);
-    else if (!o->read)
-        submit_write(e, &req, from);
     else
-        move_or_run_read(e, b, o, from, from ? last_batch_of_client(g, from) : NULL);
+        submit_write(e, &req, find_client_origin(e, &o->to));
     release_pending_op(e, o);
 }
 
@@ -56,16 +45,11 @@ void refuse_batch(nd_engine *e, batch *b, const char *text)
     const group *g = &e->groups[b->group];
     for (uint32_t k = 0; k < b->n_ops; k++) {
         const op *o = &b->ops[k];
-        origin *from = find_client_origin(e, &o->to);
         release_pending_op(e, o);
         if (!o->read || g->halted)
             deliver_error(e, &o->to, o->read ? g->halted : text);
-        else if (!b->index)
-            move_or_run_read(e, b, o, from, from ? last_proposed_batch_of_client(g, from) : NULL);
-        else if (o->to.src & SRC_REMOTE)
-            forward_reply_leadership_lost(e, &o->to);
         else
-            deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
+            forward_reply_leadership_lost(e, &o->to);
     }
     txns_refuse_all_in_batch(e, b, text);
     batch_recycle(e, b);
@@ -79,12 +63,13 @@ void retry_overwritten_batches(nd_engine *e, group *g, uint64_t index, uint64_t 
     if (!last)
         return;
     last->next = NULL;
-    forward_requeue_overwritten(e, first);
     for (batch *b = first, *next; b; b = next) {
         next = b->next;
+        forward_requeue_batch(e, b, LEADS_NO_MORE);
         txns_forward_to_new_leader(e, b);
         batch_recycle(e, b);
     }
+    forward_dispatch_all(e);
 }
 
 void discard_entries_up_to(nd_engine *e, group *g, uint64_t index)

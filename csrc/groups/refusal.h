@@ -12,11 +12,10 @@ void nd_engine_halt(nd_engine *e, uint32_t group, const char *text);
 /* cffi:end */
 
 /* Requeues the commands of unproposed batches of writes, to be sent to the group's leader, and releases the batches. */
-void batches_requeue_for_leader(nd_engine *e, group *g, batch *b);
+void batches_requeue_for_leader(nd_engine *e, batch *b);
 /* Resubmits the batches' commands to the groups that now own their vShards, and releases the batches. */
 void batches_resubmit(nd_engine *e, batch *b);
-/* Fails the batch's writes with the error `text`. Its reads run after their clients' earlier writes. They fail too if the
- * group is halted, or if the batch was proposed: their clients' later writes may then have been applied. */
+/* Fails the batch's writes with the error `text`. An older node's reads go back to it, unless the group is halted. */
 void refuse_batch(nd_engine *e, batch *b, const char *text);
 /* Handles the proposed batches that can no longer commit, because an entry of this term is committed at this index. None
  * of their commands ran, so they may be retried on the new leader. */

@@ -35,12 +35,12 @@ static void rotate_pending_groups(list *groups, uint32_t first)
 }
 
 /* Requeues the commands of batches from an earlier term, so that they are checked again: another leader may have let a
- * transaction lock their keys in the meantime. Later batches go with them, or they would overtake them. */
+ * transaction lock their keys in the meantime. */
 static void requeue_old_term_batches(nd_engine *e, group *g)
 {
     if (!g->sealed || !g->sealed->term || g->sealed->term == g->term)
         return;
-    batches_requeue_for_leader(e, g, batches_detach_unproposed(g));
+    batches_requeue_for_leader(e, batches_detach_unproposed(g));
     e->went_on = true;
 }
 
@@ -77,9 +77,8 @@ int nd_engine_seal_batches(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t
     }
     e->open_groups.n = kept;
     rotate_pending_groups(&e->open_groups, first);
-    for (uint32_t i = 0; i < e->groups_n && e->went_on; i++)
-        if (e->groups[i].away.returned)
-            forward_dispatch(e, &e->groups[i]);
+    if (e->went_on)
+        forward_dispatch_all(e);
     e->recs_n = n;
     if (n) {
         e->m->batches += n;
@@ -131,7 +130,7 @@ uint32_t nd_engine_on_batches_proposed(nd_engine *e, uint32_t n)
             if (b->is_part)
                 txns_forward_to_new_leader(e, b);
             else
-                forward_requeue_batch(e, g, b, e->texts[text]);
+                forward_requeue_batch(e, b, NOT_LEADER);
             batch_recycle(e, b);
             continue;
         }
@@ -150,8 +149,8 @@ uint32_t nd_engine_on_batches_proposed(nd_engine *e, uint32_t n)
     e->recs_n = 0;
     for (uint32_t i = 0; i < n && e->shared_n; i++) {
         group *g = &e->groups[e->recs[i].group];
-        if (g->away.declined) /* later batches must not overtake the requeued ones */
-            batches_requeue_for_leader(e, g, batches_detach_unproposed(g));
+        if (g->away.declined) /* the later batches would be declined too */
+            batches_requeue_for_leader(e, batches_detach_unproposed(g));
         forward_dispatch(e, g);
     }
     return refused;

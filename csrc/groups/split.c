@@ -83,7 +83,7 @@ static void route_to_child(nd_engine *e, uint32_t number, uint32_t first)
         return;
     batch *gathered = batches_detach_unproposed(parent);
     if (parent->shared)
-        batches_requeue_for_leader(e, parent, gathered);
+        batches_requeue_for_leader(e, gathered);
     set_vshard_range(e, child, first, parent->last);
     set_vshard_range(e, parent, parent->first, first - 1);
     child->mine = true;

@@ -9,6 +9,7 @@
 #include "groups/engines/vector_sets.h"
 #include "groups/vshard/follower_read.h"
 #include "groups/queues/forward.h"
+#include "groups/queues/older_nodes.h"
 #include "groups/queues/questions.h"
 #include "groups/vshard/noop_writes.h"
 #include "groups/rows/fence.h"
@@ -88,14 +89,14 @@ static void check_and_submit_write(nd_engine *e, const vshard_request *req, orig
         return;
     }
     if (cold_fetch_may_be_needed(e, req->row, req->vshard, req->argv) && noop_needs_cold_data(e, req)) {
-        /* Fetch the samples it needs from object storage before logging, so the client's commands stay in order. */
+        /* Fetch the samples it needs from object storage before logging. */
         cold_fetch_enqueue(e, req);
         return;
     }
     if (req->row->fn == cmd_nd_stage && postpone_step_for_checkpoint(e, req->to))
         return;
     const bool refused = e->refuse >= 0 && (req->row->flags & ND_CMD_DENYOOM);
-    if ((refused || noop_is_likely(e, req->row, req->vshard, req->argc)) && noop_try_without_logging(e, req, from))
+    if ((refused || noop_is_likely(e, req->row, req->vshard, req->argc)) && noop_try_without_logging(e, req))
         return;
     if (refused) {
         e->m->overload_refusals++;
@@ -107,20 +108,15 @@ static void check_and_submit_write(nd_engine *e, const vshard_request *req, orig
     submit_write(e, req, from);
 }
 
-/* Returns false if no batch of the group has a command of the read's client. `shared`: the group, if it needs a lease. */
-static bool queue_read_behind_client(nd_engine *e, const group *shared, const vshard_request *req, origin *from)
+/* Returns false if the read follows no batch. `shared`: the group, if it needs a lease. */
+static bool queue_read_behind_batch(nd_engine *e, const group *shared, const vshard_request *req)
 {
-    group *g = vshard_group(e, req->vshard);
-    batch *b = last_batch_of_client(g, from);
-    if (!b)
-        return false;
-    if (shared && !holds_leader_lease(shared)) {
-        forward_enqueue(e, g, req);
-        return true;
-    }
-    window_reserve_for_command(e, req->row, req->vshard, req->argv, req->argc, from);
-    defer_read(e, b, req, from, e->stamp);
-    return true;
+    batch *b = older_node_batch_before(e, req);
+    if (b && shared && !holds_leader_lease(shared))
+        forward_enqueue(e, vshard_group(e, req->vshard), req);
+    else if (b)
+        older_node_defer_read(e, b, req);
+    return b != NULL;
 }
 
 void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
@@ -148,10 +144,10 @@ void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
     e->m->commands_read++;
     count_group_command(e, req->vshard);
     /* Only the queue's first command gets here while others wait, and the lease held when it left the queue. No row has
-     * changed since. If a second check failed, it would be queued again, behind its client's later writes. */
+     * changed since. If a second check failed, it would be queued again, behind an older node's later writes. */
     if (shared && shared->away.first)
         shared = NULL;
-    if (has_batched_command(from, req->vshard) && queue_read_behind_client(e, shared, req, from))
+    if (may_be_from_older_node(e, req->to) && queue_read_behind_batch(e, shared, req))
         return;
     if (__builtin_expect(req->row == e->vsim_row, 0) && vector_sets_query(e, shared, req, read_ms(e)))
         return;

@@ -4,7 +4,7 @@
  *
  *   COMMANDS  u32 conn, u32 gen, u32 seq, u8 resp, u8 1 = TLS | 2 = patient, u16 command id, u16 vShard, u16 dest.stale, u32 argc, argc × {u32 length, bytes}
  *   REPLIES   u32 conn, u32 gen, u32 seq, u32 length, u8 reply_room, bytes; with ROOM_WANTED, only the reply's u32 size
- *   TAKEN     u32 conn, u32 gen, u32 bytes: of replies that the client took, or that it has gone (window.c)
+ *   TAKEN     the replies that a client took, or that it has gone (window.h)
  *
  * The request id of COMMANDS is the time of its first command, in ms. conn, gen and seq come back as they were sent.
  * A command sent to a process that died is answered UNKNOWN when it was a write (it may or may not have been logged)
@@ -283,6 +283,7 @@ void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
         queue_reply(e, to, room, &(uint32_t){(uint32_t)n}, 4);
     } else {
         from->owed += n;
+        from->has_oldest &= from->oldest_seq != to->seq || is_progress_notice(bytes_, n);
         queue_reply(e, to, room, bytes_, n);
     }
 }
@@ -346,7 +347,7 @@ static void queue_waiting_command(nd_engine *e, uint32_t worker, origin *from, c
         e->waits.backlog.gather_max = e->cfg.gather_bytes_max / 2;
 }
 
-/* A read may overtake waiting writes, but not earlier commands of its own client. */
+/* A read may overtake waiting writes, but not those of its own client, whose window its reply could fill. */
 static bool must_queue_command(const nd_engine *e, const peer *p, const origin *from, const nd_cmdrow *row)
 {
     return has_reply_backlog(p) ||
@@ -455,8 +456,11 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
         deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
         return true;
     }
-    if (park_if_needed(e, from, past, q, (size_t)(data + *at - q)))
+    if (park_if_needed(e, from, past, q, (size_t)(data + *at - q))) {
+        if (from->has_oldest && from->oldest_seq == to.seq)
+            window_reopen(e, worker, to.conn, from);
         return true;
+    }
     if (!is_step && e->waits.backlog.late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row)) {
         e->m->overload_refusals++;
         deliver_error(e, &to, e->texts[ND_TEXT_OVERLOAD]);
@@ -564,7 +568,12 @@ static bool handle_acknowledgement(nd_engine *e, uint32_t worker, const nd_ring_
         from->room = ROOM_GRANTED;
     if (n == TAKEN_GONE)
         window_drop_parked(from);
-    from->owed -= n < from->owed ? n : from->owed;
+    if (n == TAKEN_OLDEST) {
+        from->has_oldest = true;
+        from->oldest_seq = get32(q + 12);
+    } else {
+        from->owed -= n < from->owed ? n : from->owed;
+    }
     window_reopen(e, worker, get32(q), from);
     return true;
 }

@@ -12,7 +12,6 @@
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/on_copies.h"
 #include "groups/scripts/on_rows.h"
-#include "groups/scripts/optimistic.h"
 #include "groups/local/txn.h"
 #include "store/once.h"
 #include "turn/cold_rows.h"
@@ -27,18 +26,6 @@
 static bool reply_error(nd_engine *e, conn *c, const char *error)
 {
     conn_reply_text(e, c, error);
-    return true;
-}
-
-bool eval_order_after_pending_scripts(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
-{
-    if (c->head == c->tail)
-        c->scripts = SCRIPTS_NONE;
-    if (!c->scripts || (row->flags & ND_CMD_SCRIPT))
-        return true;
-    if (!pipeline_should_queue(c))
-        return conn_is_idle_else_defer_command(c, argv, argc);
-    pipeline_wait_for_scripts(e, c);
     return true;
 }
 
@@ -132,24 +119,16 @@ static bool forward_script(nd_engine *e, conn *c, const script_call *call, uint3
         return true;
     }
     uint32_t argc = call_encode(e, call, head, &argv);
-    if (!front_forward(e, c, e->call_row, route.here - 1u, vshard, argv, argc))
-        return false;
-    c->solo = c->solo ? c->solo : SOLO_RUNS;
-    return true;
+    return front_forward(e, c, route.here - 1u, ALL_SLOTS, &(command){e->call_row, vshard, argc, argv});
 }
 
 /* Queues the script at this worker. Returns false under backpressure. */
-static bool submit_local_script(nd_engine *e, conn *c, const script_call *call, bool alone)
+static bool submit_local_script(nd_engine *e, conn *c, const script_call *call)
 {
     bool log_is_full = write_must_wait(e, e->call_row);
     if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
-    dest to = front_reply_destination(e, c);
-    conn_reserve_reply_slot(e, c, true, 0);
-    if (alone)
-        c->solo = c->solo ? c->solo : SOLO_RUNS;
-    else
-        c->scripts = SCRIPTS_HERE;
+    const dest to = pipeline_begin_request(e, c, ALL_SLOTS, true);
     txn_submit_script(e, call, &to);
     if (log_is_full) /* an inline command is always taken: the one after it waits */
         peer_pause_client(e, e->cfg.self, c);
@@ -160,8 +139,6 @@ static bool submit_local_script(nd_engine *e, conn *c, const script_call *call, 
 static bool is_distributed(const nd_engine *e, const conn *c, const script_call *call)
 {
     const bool finds = conn_forwards_commands(e, c);
-    if (c->scripts == SCRIPTS_APART) /* the script must follow the client's earlier ones at the coordinator */
-        return true;
     const bool may = finds && call->keys_n > 1 && (e->cfg.workers > 1 || e->shared_n) && distributed_txns_enabled(e);
     const uint32_t first = may ? nd_vshard_of_key(&call->argv[0]) : 0;
     for (uint32_t i = 1; may && i < call->keys_n; i++) {
@@ -177,9 +154,7 @@ static bool run_distributed(nd_engine *e, conn *c, const script_call *call)
 {
     if (write_must_wait(e, e->call_row) && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
-    const dest to = front_reply_destination(e, c);
-    conn_reserve_reply_slot(e, c, true, 0);
-    c->scripts = call->flags & CALL_EXCLUSIVE ? SCRIPTS_LOCKED : SCRIPTS_APART;
+    const dest to = pipeline_begin_request(e, c, ALL_SLOTS, true);
     coordinator_submit_script(e, call, NULL, &to);
     return true;
 }
@@ -200,7 +175,7 @@ static bool run_keyless(nd_engine *e, conn *c, const script_call *call)
             return forward_script(e, c, call, trial.vshard * ND_SLOTS_PER_VSHARD, trial.vshard);
         /* fall through */
     default:
-        return submit_local_script(e, c, call, true);
+        return submit_local_script(e, c, call);
     }
 }
 
@@ -285,25 +260,20 @@ static bool dispatch_script(nd_engine *e, conn *c, const nd_cmdrow *row, const n
     const bool distributed = is_distributed(e, c, &call);
     const bool is_local =
         !distributed && !e->shared_n && !elsewhere && (single || call.keys_n); /* it can join this worker's queue */
-    const bool reads = optimistic_is_expected(e, call.script) ||
-                       (distributed && c->head == c->tail && (!c->piped || !eval_may_write(&call)) &&
-                        optimistic_admits_call(e, call.script));
-    const uint8_t queue = reads ? SCRIPTS_NONE : distributed ? SCRIPTS_APART : is_local ? SCRIPTS_HERE : SCRIPTS_NONE;
-    const bool keeps_order = queue && !e->cfg.strict_order && (c->scripts == queue || c->head == c->tail);
     const bool is_routed = elsewhere ? conn_forwards_commands(e, c) && nd_routing_table_lookup(e->page, vshard).here
                                      : single || call.keys_n;
     /* The text travels with the call, but is not logged. */
     c->uncharged += ADMISSION_SCRIPT_BYTES + (is_local ? 0 : call.script->text.len / 8);
-    if (!keeps_order && is_routed && pipeline_should_queue(c) && pipeline_add_script(e, c, &call, vshard, distributed))
+    call.flags |= CALL_FIRST | CALL_EXCLUSIVE;
+    if (is_routed && pipeline_should_queue(c) && pipeline_add_script(e, c, &call, vshard, distributed))
         return true;
-    if (!keeps_order && !conn_is_idle_else_defer_command(c, argv, argc))
+    if (!conn_is_idle_else_defer_command(c, argv, argc))
         return true;
-    call.flags |= (c->head == c->tail ? CALL_FIRST : 0) | (queue ? 0 : CALL_EXCLUSIVE);
     if (distributed)
         return run_distributed(e, c, &call);
     if (elsewhere)
         return forward_script(e, c, &call, slot_number, vshard);
-    return call.keys_n || single ? submit_local_script(e, c, &call, !queue) : run_keyless(e, c, &call);
+    return call.keys_n || single ? submit_local_script(e, c, &call) : run_keyless(e, c, &call);
 }
 
 bool eval_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)

@@ -1,10 +1,8 @@
 /* eval.h: a connection's side of EVAL, EVALSHA, FCALL and their _RO forms, and the worker's script cache.
  * groups/scripts/run.h runs the scripts.
  *
- * A script goes to the worker of its first key. Consecutive scripts on this worker's keys keep their order in its
- * queue. So do, at the coordinator, a distributed script (scripts/distributed.h) and all scripts that directly
- * follow it. Any other script of a pipeline, and any other command after a script, joins the connection's queue
- * (pipeline.h).
+ * A script goes to the worker of its first key, or to the coordinator (scripts/distributed.h). In a pipeline, it joins the
+ * connection's ordered queue (pipeline.h).
  *
  * Each worker caches the scripts that it has seen. For an unknown hash, Python fetches the text from the node's
  * other workers and dispatches the command again (workers/frontend/handlers/scripts.py).
@@ -48,6 +46,4 @@ bool eval_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *arg
 /* Handles the reply of a script that ran without key lists (scripts/keyspace.h). Returns true if the script restarts,
  * and the reply is not for the client. */
 bool eval_restart_if_needed(nd_engine *e, conn *c, const uint8_t *reply, size_t n);
-/* Orders a command after the connection's unanswered scripts. Returns false if it was kept to be dispatched later. */
-bool eval_order_after_pending_scripts(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 #endif

@@ -110,9 +110,6 @@ static enum read_result try_inline_read(nd_engine *e, conn *c, const nd_cmdrow *
         return OTHERWISE;
     if (__builtin_expect(e->locked_n != 0, 0) && locks_blocking_vshard(e, row, vshard) != ND_VSHARD_NONE)
         return OTHERWISE;
-    ND_ASSERT(c->origin.pending == 0 || c->origin.vshards);
-    if (has_batched_command(&c->origin, vshard))
-        return OTHERWISE;
     const group *shared = replicated_group_of(e, vshard);
     if (shared && !shared->leads)
         return OTHERWISE;
@@ -171,18 +168,17 @@ dest front_reply_destination(const nd_engine *e, const conn *c)
 
 /* Forwards a command to another worker. An inline command is always taken: it was unescaped in place, so it cannot be
  * parsed again. */
-bool front_forward(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t worker, uint32_t vshard, const nd_arg *argv,
-                   uint32_t argc)
+bool front_forward(nd_engine *e, conn *c, uint32_t worker, uint32_t key_slot, const command *cmd)
 {
-    size_t size = peer_command_bytes(argv, argc);
-    if (c->scan.want > 0 && !front_may_forward(e, worker, row, size)) {
+    size_t size = peer_command_bytes(cmd->argv, cmd->argc);
+    if (c->scan.want > 0 && !front_may_forward(e, worker, cmd->row, size)) {
         peer_pause_client(e, worker, c);
         return false;
     }
-    dest to = front_reply_destination(e, c);
-    front_charge_estimated_time(e, c, row);
-    peer_account_command(e, conn_reserve_reply_slot(e, c, (row->flags & ND_CMD_WRITE) != 0, 0), worker, size);
-    peer_forward(e, worker, &(vshard_request){row, vshard, argc, argv, &to});
+    front_charge_estimated_time(e, c, cmd->row);
+    const dest to = pipeline_begin_request(e, c, key_slot, (cmd->row->flags & ND_CMD_WRITE) != 0);
+    peer_account_command(e, conn_slot_at(c, to.seq), worker, size);
+    peer_forward(e, worker, &(vshard_request){cmd->row, cmd->vshard, cmd->argc, cmd->argv, &to});
     return true;
 }
 
@@ -212,11 +208,44 @@ static bool defer_cross_vshard_read_to_python(nd_engine *e, conn *c, const nd_cm
     return true;
 }
 
+/* Starts a command that has not been queued. */
+static inline bool start_command(nd_engine *e, conn *c, uint32_t worker, uint32_t key_slot, const command *cmd)
+{
+    const nd_cmdrow *row = cmd->row;
+    if (worker != e->cfg.self)
+        return front_forward(e, c, worker, key_slot, cmd);
+    enum read_result result = __builtin_expect(e->probes, 0)
+                                  ? read_or_park(e, c, row, cmd->vshard, cmd->argv, cmd->argc)
+                                  : try_inline_read(e, c, row, cmd->vshard, cmd->argv, cmd->argc);
+    if (result != OTHERWISE)
+        return result == TAKEN;
+    bool log_is_full = c->writes && __builtin_expect(write_must_wait(e, row), 0);
+    if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
+        return front_wait_for_log_space(e, c);
+    front_charge_estimated_time(e, c, row);
+    const dest to = pipeline_begin_request(e, c, key_slot, c->writes);
+    submit(e, &(vshard_request){row, cmd->vshard, cmd->argc, cmd->argv, &to}, &c->origin);
+    if (log_is_full) /* an inline command is always taken: the one after it waits */
+        peer_pause_client(e, e->cfg.self, c);
+    return true;
+}
+
+/* Queues or starts a command that uses several slots of one vShard. */
+static bool start_wide_command(nd_engine *e, conn *c, uint32_t worker, const command *cmd, const nd_cmdrow *inner)
+{
+    if (pipeline_should_queue(c)) {
+        pipeline_add_wide(e, c, cmd, inner);
+        return true;
+    }
+    return !conn_is_idle_else_defer_command(c, cmd->argv, cmd->argc) || start_command(e, c, worker, ALL_SLOTS, cmd);
+}
+
 /* Routes a command by its keys. `inner`, which begins at argv[at], is the command that ONCE wraps, or else `row`. */
 static inline bool route_by_keys(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                  const nd_cmdrow *inner, uint32_t at)
 {
     uint32_t k = nd_cmdrow_nth_key_index(inner, argv + at, argc - at, 0), slot_number = 0, vshard = ND_VSHARD_NONE;
+    bool is_wide = false;
     c->writes = (row->flags & ND_CMD_WRITE) != 0;
     for (uint32_t n = 0; k;
          k = nd_cmdrow_has_one_key(inner) ? 0 : nd_cmdrow_nth_key_index(inner, argv + at, argc - at, ++n)) {
@@ -241,6 +270,7 @@ static inline bool route_by_keys(nd_engine *e, conn *c, const nd_cmdrow *row, co
             conn_reply_text(e, c, e->texts[ND_TEXT_CROSSSLOT]);
             return true;
         }
+        is_wide |= s != slot_number;
     }
     if (vshard == ND_VSHARD_NONE && !nd_cmdrow_has_movable_keys(inner)) {
         reply_wrong_arity(e, c, row);
@@ -259,24 +289,15 @@ static inline bool route_by_keys(nd_engine *e, conn *c, const nd_cmdrow *row, co
         conn_reply_moved(e, c, slot_number, &route);
         return true;
     }
-    if (pipeline_queue_if_blocked(e, c, row, inner, vshard, argv, argc))
-        return true;
-    if (worker != e->cfg.self)
-        return front_forward(e, c, row, worker, vshard, argv, argc);
-    enum read_result result = __builtin_expect(e->probes, 0) ? read_or_park(e, c, row, vshard, argv, argc)
-                                                             : try_inline_read(e, c, row, vshard, argv, argc);
-    if (result != OTHERWISE)
-        return result == TAKEN;
-    bool log_is_full = c->writes && __builtin_expect(write_must_wait(e, row), 0);
-    if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
-        return front_wait_for_log_space(e, c);
-    dest to = front_reply_destination(e, c);
-    front_charge_estimated_time(e, c, row);
-    conn_reserve_reply_slot(e, c, (row->flags & ND_CMD_WRITE) != 0, 0);
-    submit(e, &(vshard_request){row, vshard, argc, argv, &to}, &c->origin);
-    if (log_is_full) /* an inline command is always taken: the one after it waits */
-        peer_pause_client(e, e->cfg.self, c);
-    return true;
+    const plain_command plain = {{row, vshard, argc, argv},
+                                 inner,
+                                 slot_number,
+                                 !c->writes && worker == e->cfg.self && (c->stale_ms || front_leads_vshard(e, vshard))};
+    if (__builtin_expect(inner->flags & ND_CMD_PATTERNS, 0))
+        is_wide |= sort_may_read_other_vshards(argv + at, argc - at, ND_VSHARD_NONE); /* it has a pattern */
+    if (__builtin_expect(is_wide, 0))
+        return start_wide_command(e, c, worker, &plain.cmd, inner);
+    return pipeline_queue_plain(e, c, &plain) || start_command(e, c, worker, slot_number, &plain.cmd);
 }
 
 bool front_route_by_keys(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
@@ -383,8 +404,6 @@ bool front_dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
     if (__builtin_expect(e->clients->pause != ND_PAUSE_NONE, 0) && row && !session_check_pause(e, c, row, argv, argc))
         return true;
     c->last = row;
-    if (__builtin_expect(c->scripts, 0) && row && !eval_order_after_pending_scripts(e, c, row, argv, argc))
-        return true;
     if (row)
         count_call_in_commandstats(e, row);
     if (row && !conn_port_allows_forwarding(e, c))

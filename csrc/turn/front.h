@@ -8,6 +8,8 @@
 #define ND_FRONT_H
 #include "clients/backpressure.h"
 #include "clients/turn_time.h"
+#include "engine/group.h"
+#include "groups/requests/request.h"
 
 #define OUTPUT_PER_TURN 8388608 /* reply bytes of one turn, once for new input and once for input that was kept */
 
@@ -31,12 +33,20 @@ static inline bool front_may_forward(nd_engine *e, uint32_t worker, const nd_cmd
     return peer_has_room(e, worker, size + (row->flags & ND_CMD_WRITE ? e->cfg.forward_bytes_max / 4 : 0));
 }
 
+static inline bool front_leads_vshard(nd_engine *e, uint32_t vshard)
+{
+    if (vshard < e->vshard_first || vshard > e->vshard_last)
+        return false;
+    const group *shared = replicated_group_of(e, vshard);
+    return !shared || shared->leads;
+}
+
 bool front_dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc);
 void front_protocol_error(nd_engine *e, conn *c); /* replies with c->scan.error, and closes the connection */
 /* Routes a command by its keys. */
 bool front_route_by_keys(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
-bool front_forward(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t worker, uint32_t vshard, const nd_arg *argv,
-                   uint32_t argc);
+/* Sends the current command to another worker. `key_slot`: as for pipeline_begin_request. */
+bool front_forward(nd_engine *e, conn *c, uint32_t worker, uint32_t key_slot, const command *cmd);
 dest front_reply_destination(const nd_engine *e,
                              const conn *c);          /* returns the reply's destination for the current command */
 bool front_wait_for_log_space(nd_engine *e, conn *c); /* call for a write that finds the log full */

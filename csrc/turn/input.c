@@ -169,6 +169,7 @@ static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
 {
     size_t at = 0;
     const dest self = {.conn = c->idx, .gen = c->origin.gen, .src = SRC_LOCAL};
+    pipeline_free_if_idle(e, c);
     e->clients->served = &self;
     uint32_t prefetched = 0; /* prefetched commands that are not dispatched yet */
     const uint64_t busy_ns = e->busy_ns;

@@ -108,8 +108,7 @@ static bool on_solo_command_reply(nd_engine *e, conn *c, const uint8_t **p, size
 
 static void send_each_for_client(nd_engine *e, conn *c, const nd_arg *commands)
 {
-    dest to = front_reply_destination(e, c);
-    conn_reserve_reply_slot(e, c, true, 0);
+    const dest to = pipeline_begin_request(e, c, ALL_SLOTS, true);
     coordinator_send_each(e, commands, &to);
 }
 
@@ -130,7 +129,8 @@ static const conn_hooks HOOKS = {.ended = on_conn_closed,
                                  .review = on_acl_change,
                                  .answered = on_solo_command_reply,
                                  .divided = divided_merge_reply,
-                                 .merged = pipeline_save_merged_reply,
+                                 .merged = pipeline_take_merged_reply,
+                                 .slot_freed = pipeline_free_slot,
                                  .replied = send_reply_to_origin,
                                  .told = take_internal_reply};
 
@@ -180,6 +180,7 @@ static void alloc_components(nd_engine *e)
     e->parking = alloc_zeroed(1, sizeof *e->parking);
     e->vector_sets = alloc_zeroed(1, sizeof *e->vector_sets);
     e->rbuf = alloc_zeroed(READ_BYTES, 1);
+    pipelines_init(e);
 }
 
 static void free_components(nd_engine *e)
@@ -346,6 +347,7 @@ void nd_engine_free(nd_engine *e)
     nd_engine_unlisten(e);
     if (e->epoll_fd >= 0)
         close(e->epoll_fd);
+    pipelines_free(e);
     forward_free(e);
     questions_free(e);
     receipts_free(e);

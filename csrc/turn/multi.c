@@ -201,17 +201,12 @@ static bool submit_transaction(nd_engine *e, conn *c, const txn_request *request
         nd_arg argv[4];
         const nd_cmdrow *row =
             (needs_locks ? coordinator_encode_request : txn_encode_request)(e, request, writes, head, argv);
-        if (!front_forward(e, c, row, worker, vshard, argv, 4))
-            return false;
-        c->solo = c->waiting ? SOLO_BLOCKS : SOLO_RUNS;
-        return true;
+        return front_forward(e, c, worker, ALL_SLOTS, &(command){row, vshard, 4, argv});
     }
     bool log_is_full = writes && write_must_wait(e, e->exec_row);
     if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
-    dest to = front_reply_destination(e, c);
-    conn_reserve_reply_slot(e, c, writes, 0);
-    c->solo = c->waiting ? SOLO_BLOCKS : SOLO_RUNS;
+    const dest to = pipeline_begin_request(e, c, ALL_SLOTS, writes);
     if (needs_locks)
         coordinator_submit(e, request, writes, &to);
     else
@@ -386,8 +381,7 @@ static bool watch_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_
         return refuse_command(e, c, error);
     const bool needs_locks = where.needs_locks || c->multi->spans_workers;
     if (where.worker == e->cfg.self || needs_locks) {
-        dest to = front_reply_destination(e, c);
-        conn_reserve_reply_slot(e, c, false, 0);
+        const dest to = pipeline_begin_request(e, c, ALL_SLOTS, false);
         c->solo = SOLO_WATCHES;
         if (needs_locks)
             coordinator_run_watch_command(e, argv + 1, argc - 1, &to);
@@ -395,7 +389,7 @@ static bool watch_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_
             txn_handle_request(e, &(vshard_request){e->watch_row, where.vshard, argc, argv, &to});
         return true;
     }
-    if (!front_forward(e, c, e->watch_row, where.worker, where.vshard, argv, argc))
+    if (!front_forward(e, c, where.worker, ALL_SLOTS, &(command){e->watch_row, where.vshard, argc, argv}))
         return false;
     c->solo = SOLO_WATCHES;
     return true;

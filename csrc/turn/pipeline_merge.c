@@ -1,4 +1,4 @@
-/* pipeline_merge.c: runs queued operations as one transaction, and divides its reply among them (pipeline.h).
+/* pipeline_merge.c: runs operations of the ordered queue as one transaction, and divides its reply among them (pipeline.h).
  *
  * The transaction is an ordinary one, with the operations' commands in order. If it has scripts, a MULTI command
  * precedes each operation. The run may stop there when it has taken long, and the reply then ends early.
@@ -10,13 +10,11 @@
  * merged, and that allowance follows the size of the connection's replies. A read whose reply is left out anyway runs
  * again, unless a later operation has written its keys.
  */
-#define _GNU_SOURCE 1 /* memmem */
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/rows/key_sets.h"
 #include "turn/pipeline_impl.h"
 
-#define OPERATIONS_MAX 2048
 #define DISTRIBUTED_ROUNDS 3 /* most rounds that a distributed transaction takes */
 #define LOCAL_ROUNDS 8       /* a local transaction that saves so many rounds is not extended to a distributed one */
 #define PARALLEL_MAX 64      /* so many operations in a row that add no round are better left out */
@@ -36,7 +34,7 @@ static uint32_t reply_weight(const operation *o)
 
 static bool may_combine(const nd_engine *e, uint32_t traits)
 {
-    if ((traits & TRAIT_ALONE) || ((traits & TRAIT_DISTRIBUTED) && !distributed_txns_enabled(e)))
+    if ((traits & TRAIT_UNMERGED) || ((traits & TRAIT_DISTRIBUTED) && !distributed_txns_enabled(e)))
         return false;
     return !(traits & TRAIT_SCRIPTS) || (!(traits & TRAIT_NO_SCRIPTS) && e->level >= ND_LEVEL_MERGED_SCRIPTS);
 }
@@ -53,6 +51,21 @@ static bool vshards_commit_together(const nd_engine *e, uint32_t a, uint32_t b)
                        : nd_routing_table_lookup(e->page, a).here == nd_routing_table_lookup(e->page, b).here;
 }
 
+bool parallel_step_add(const nd_engine *e, parallel_step *step, const operation *o)
+{
+    const bool is_plain = o->kind == OPERATION_PLAIN;
+    if (step->n && (step->is_closed || !is_plain))
+        return false;
+    if (is_plain && operation_writes(o)) {
+        if (step->writes && must_wait_for_pending_writes(e, &step->pending, o->inner, o->queue->key_slot))
+            return false;
+        pending_writes_add(&step->pending, step->writes++ == 0, o->inner, o->queue->key_slot);
+    }
+    step->is_closed = !is_plain;
+    step->n++;
+    return true;
+}
+
 merge choose_operations_to_merge(const nd_engine *e, const conn *c)
 {
     const pipeline *p = c->pipeline;
@@ -65,7 +78,8 @@ merge choose_operations_to_merge(const nd_engine *e, const conn *c)
     if (!needs_round_trip(e, first))
         return best;
     for (const operation *o = first; o && seq_before(o->seq, p->settled_end); o = o->next) {
-        const bool is_near = o->kind == OPERATION_PUBLISH || vshards_commit_together(e, first->vshard, o->vshard);
+        const bool is_near =
+            o->kind == OPERATION_PUBLISH || vshards_commit_together(e, first->cmd.vshard, o->cmd.vshard);
         const uint32_t traits = m.traits | o->traits | (is_near ? 0 : TRAIT_DISTRIBUTED);
         size += o->size;
         weight += reply_weight(o);
@@ -114,70 +128,21 @@ txn_request merge_encode_transaction(const nd_engine *e, const conn *c, const me
 
 /* ---- a transaction that has failed as a whole ---- */
 
-static bool starts_with(const nd_arg *reply, const char *text)
-{
-    return reply->len >= strlen(text) && memcmp(reply->ptr, text, strlen(text)) == 0;
-}
-
-/* Whether nothing was applied, and no late reply can follow. */
-static bool is_refusal(const nd_arg *error)
-{
-    if (starts_with(error, "-ERR "))
-        return !memmem(error->ptr, error->len, " applied", 8) && !starts_with(error, "-ERR this reply exceeds ");
-    return !starts_with(error, "-UNKNOWN ") && !starts_with(error, "-DEADLINE ");
-}
-
 static void fail_operations(nd_engine *e, conn *c, const merge *m, const nd_arg *error)
 {
-    const bool runs_again = is_refusal(error);
+    const bool runs_again = reply_is_refusal(error);
     operation *o = c->pipeline->first;
     for (uint32_t i = 0; i < m->n; i++) {
         operation *next = o->next;
         if (runs_again || !o->is_sent)
-            o->traits |= TRAIT_ALONE;
-        else if (operation_writes(o) || o->kind == OPERATION_PUBLISH || !(m->traits & TRAIT_WRITES))
-            operation_answer(e, c, o, error->ptr, error->len);
+            o->traits |= TRAIT_UNMERGED;
         else
-            operation_refuse(e, c, o, e->texts[ND_TEXT_TRYAGAIN]);
+            operation_fail(e, c, o, error, m->traits & TRAIT_WRITES);
         o = next;
     }
 }
 
 /* ---- dividing the reply ---- */
-
-static void skip_bytes(nd_arg *rest, size_t n)
-{
-    ND_ASSERT(n <= rest->len);
-    rest->ptr += n;
-    rest->len -= (uint32_t)n;
-}
-
-static void skip_line(nd_arg *rest)
-{
-    const uint8_t *end = memchr(rest->ptr, '\n', rest->len);
-    ND_ASSERT(end);
-    skip_bytes(rest, (size_t)(end + 1 - rest->ptr));
-}
-
-/* Removes n RESP values from the front of `rest`, and returns them. Sets *left_out if one was dropped for its size. */
-static nd_arg consume_resp_values(nd_arg *rest, int64_t n, bool *left_out)
-{
-    const uint8_t *begin = rest->ptr;
-    for (; n > 0; n--) {
-        const nd_arg line = *rest;
-        skip_line(rest);
-        const uint8_t type = line.ptr[0];
-        const bool is_string = type == '$' || type == '=', is_aggregate = type == '*' || type == '~' || type == '%';
-        const int64_t count = is_string || is_aggregate ? strtoll((const char *)line.ptr + 1, NULL, 10) : -1;
-        if (count < 0)
-            *left_out |= type == '-' && starts_with(&line, "-" TXN_LEFT_OUT);
-        else if (is_string)
-            skip_bytes(rest, (size_t)count + 2);
-        else
-            n += type == '%' ? 2 * count : count;
-    }
-    return (nd_arg){begin, (uint32_t)(rest->ptr - begin)};
-}
 
 static bool may_write_key(nd_engine *e, const operation *o, const nd_arg *key)
 {
@@ -236,22 +201,22 @@ static void divide_reply_among_operations(nd_engine *e, conn *c, const merge *m,
     uint32_t weight = 0;
     size_t largest = 1;
     operation *next = c->pipeline->first;
-    skip_line(&rest);
+    reply_skip_line(&rest);
+    bool left_out = false; /* it stays set, or a later read would have an older reply than one that runs again */
     for (uint32_t i = 0; i < m->n && rest.len; i++) {
         operation *o = next;
-        bool left_out = false;
         next = o->next;
         if (!o->is_sent) {
             run_queued_publish(e, c, o);
             continue;
         }
         if (m->traits & TRAIT_SCRIPTS) /* the separator's reply */
-            skip_line(&rest);
-        const nd_arg values = consume_resp_values(&rest, o->request.n, &left_out);
+            reply_skip_line(&rest);
+        const nd_arg values = reply_take_values(&rest, o->request.n, &left_out);
         weight += reply_weight(o);
         largest = values.len > largest ? values.len : largest;
         if (left_out && o->kind != OPERATION_PUBLISH && may_run_again(e, o, m->n - i - 1))
-            o->traits |= TRAIT_ALONE;
+            o->traits |= TRAIT_UNMERGED;
         else
             answer_from_values(e, c, o, &values);
     }
@@ -262,7 +227,7 @@ void finish_merged_transaction(nd_engine *e, conn *c)
 {
     pipeline *p = c->pipeline;
     const nd_arg reply = bytes_view(&p->reply);
-    if (starts_with(&reply, "*"))
+    if (reply_starts_with(&reply, "*"))
         divide_reply_among_operations(e, c, &p->merged, reply);
     else
         fail_operations(e, c, &p->merged, &reply);

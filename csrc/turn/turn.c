@@ -32,6 +32,7 @@
 #include "peers/peer.h"
 #include "turn/events.h"
 #include "turn/input.h"
+#include "turn/pipeline.h"
 #include "waiting/blocking.h"
 #include "waiting/wait_queue.h"
 
@@ -161,8 +162,10 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     for (uint32_t i = 0, left = e->conns_open; i < e->cfg.connections_max && left && !catches_up; i++) {
         conn *c = e->conns[i];
         left -= c != NULL;
-        if (c)
-            conn_check_deadlines(e, c);
+        if (!c)
+            continue;
+        pipeline_free_if_idle(e, c);
+        conn_check_deadlines(e, c);
     }
     for (uint32_t i = 0; i < e->calls_n && !catches_up;) {
         call k = e->calls[i];

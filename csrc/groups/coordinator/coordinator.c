@@ -124,18 +124,13 @@ static void stop_coordinating(nd_engine *e)
     all->due = true;
 }
 
-/* Stops coordinating if it `resigns`, and forwards the queued transactions unless this worker is the coordinator. They go
- * before the scripts in the forwarding queue, which may be later ones of the same pipelines. */
+/* Stops coordinating if it `resigns`, and forwards the queued transactions unless this worker is the coordinator. */
 static void hand_over(nd_engine *e, bool resigns)
 {
-    if (!resigns && (is_coordinator(e) || !e->coordinator->queue.first))
-        return;
-    forward_cmd *later = forward_set_scripts_aside(e);
     if (resigns)
         stop_coordinating(e);
-    if (!is_coordinator(e))
+    if (!is_coordinator(e) && (resigns || e->coordinator->queue.first))
         txn_batches_forward(e);
-    forward_restore_scripts(e, later);
 }
 
 void coordinator_on_leader_change(nd_engine *e)

@@ -37,8 +37,7 @@ typedef struct submission {
     const txn_request *ask;
     const dest *to;
     bool writes, needs_locks;
-    uint64_t began_ms;      /* the start of its deadline */
-    bool follows_forwarded; /* an earlier script of its client is still in the forwarding queue */
+    uint64_t began_ms; /* the start of its deadline */
 } submission;
 
 /* Returns the undeclared key that a single script is known to need, or an empty one. */
@@ -129,7 +128,7 @@ static void start_on_route(nd_engine *e, const submission *it)
     route_context at = {.sender = sender_of(e, it->to),
                         .level = e->level,
                         .has_tag = it->to->tag != 0,
-                        .is_coordinator = is_coordinator(e) && !it->follows_forwarded,
+                        .is_coordinator = is_coordinator(e),
                         .needs_locks = it->needs_locks};
     list histories = {0};
     dist_txn *s;
@@ -173,24 +172,16 @@ static void start_on_route(nd_engine *e, const submission *it)
 
 void coordinator_submit(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
-    start_on_route(e, &(submission){ask, to, writes, false, dist_txn_now(e), false});
+    start_on_route(e, &(submission){ask, to, writes, false, dist_txn_now(e)});
 }
 
 void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
 {
-    start_on_route(e, &(submission){ask, to, writes, true, began_ms, false});
-}
-
-/* Returns the call's call_header.client. */
-static uint32_t client_number(const nd_engine *e, const script_call *call, const dest *to)
-{
-    const bool is_connection = to->src == SRC_LOCAL && !(to->conn & CONN_CALL);
-    return is_connection ? to->conn * ND_WORKERS_MAX + e->cfg.self + 1 : call->client;
+    start_on_route(e, &(submission){ask, to, writes, true, began_ms});
 }
 
 /* Returns the transaction of one script, whose bytes are in `command`. */
-static txn_request encode_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to,
-                                 bytes *command)
+static txn_request encode_script(nd_engine *e, const script_call *call, const nd_arg *found, bytes *command)
 {
     uint8_t head[CALL_HEAD_BYTES];
     const nd_arg *argv;
@@ -199,7 +190,7 @@ static txn_request encode_script(nd_engine *e, const script_call *call, const nd
     ND_ASSERT(all);
     memcpy(all, argv, argc * sizeof *all);
     call_header header = call_header_of(argv);
-    header.client = client_number(e, call, to);
+    header.client = call->client;
     header.found_n = found != NULL;
     call_header_put(head, &header);
     if (found)
@@ -212,10 +203,8 @@ static txn_request encode_script(nd_engine *e, const script_call *call, const nd
 void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to)
 {
     bytes command = {0};
-    const txn_request ask = encode_script(e, call, found, to, &command);
-    const bool follows =
-        !(to->src & SRC_REMOTE) && !(call->flags & CALL_FIRST) && forward_has_script_of(e, client_number(e, call, to));
-    start_on_route(e, &(submission){&ask, to, true, false, dist_txn_now(e), follows});
+    const txn_request ask = encode_script(e, call, found, &command);
+    start_on_route(e, &(submission){&ask, to, true, false, dist_txn_now(e)});
     free(command.p);
 }
 
@@ -225,7 +214,7 @@ void coordinator_ask_successor(nd_engine *e, const batch_member *m, const doubtf
     nd_arg argv[4];
     bytes command = {0};
     const nd_arg found = bytes_view(&m->found);
-    const txn_request ask = m->call ? encode_script(e, m->call, m->found.p ? &found : NULL, &m->to, &command) : m->ask;
+    const txn_request ask = m->call ? encode_script(e, m->call, m->found.p ? &found : NULL, &command) : m->ask;
     const nd_cmdrow *row = coordinator_encode_request(e, &ask, true, head, argv);
     dest waits = m->to;
     waits.patient = true;

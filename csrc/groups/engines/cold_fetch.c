@@ -5,8 +5,8 @@
 
 #include "clients/conn.h"
 #include "engine/entry.h"
-#include "groups/queues/forward.h"
 #include "groups/queues/lock_table.h"
+#include "groups/queues/older_nodes.h"
 #include "groups/rows/run.h"
 
 #define SCAN_ROWS 200
@@ -55,33 +55,9 @@ void cold_fetch_enqueue(nd_engine *e, const vshard_request *req)
         enqueue_command(e->colds, k, e->colds->number);
 }
 
-static nd_arg first_key(const deferred_cmd *k)
-{
-    nd_arg key = {NULL, 0};
-    nd_arg *argv = args_decode(k->req.args, k->req.argc);
-    const uint32_t at = nd_cmdrow_nth_key_index(k->req.row, argv, k->req.argc, 0);
-    if (at)
-        key = argv[at]; /* the key's bytes belong to k, so they stay valid after argv is freed */
-    free(argv);
-    return key;
-}
-
 bool cold_fetch_queue_behind_earlier(nd_engine *e, const vshard_request *req)
 {
-    const uint32_t at = nd_cmdrow_nth_key_index(req->row, req->argv, req->argc, 0);
-    const deferred_cmd *before = NULL;
-    if (!at || (req->to->conn & CONN_CALL && req->to->src == SRC_LOCAL))
-        return false;
-    for (const deferred_cmd *k = e->colds->first; k; k = k->next) {
-        /* Commands from another node carry a per-command id in `conn`, so they match by sender alone. */
-        const bool client = k->req.to.src == req->to->src && k->req.to.gen == req->to->gen &&
-                            (k->req.to.conn == req->to->conn || req->to->src & SRC_REMOTE);
-        if (!client || k->req.vshard != req->vshard)
-            continue;
-        const nd_arg key = first_key(k);
-        if (key.ptr && nd_bytes_equal(&key, &req->argv[at]))
-            before = k;
-    }
+    const deferred_cmd *before = older_node_command_on_key(e, e->colds->first, req);
     if (!before)
         return false;
     const uint64_t until = before->until;
@@ -139,7 +115,7 @@ void nd_engine_cold_resume(nd_engine *e, uint64_t number, const char *error)
     away *newer = malloc(e->groups_n * sizeof *newer);
     ND_ASSERT(newer);
     for (uint32_t i = 0; i < e->groups_n; i++)
-        newer[i] = forward_set_newer_aside(&e->groups[i]);
+        newer[i] = older_nodes_set_newer_aside(e, &e->groups[i]);
     for (k = ready; k && !e->fatal; k = next) {
         next = k->next;
         if (!*error) {
@@ -151,7 +127,7 @@ void nd_engine_cold_resume(nd_engine *e, uint64_t number, const char *error)
         deferred_drop(e, k);
     }
     for (uint32_t i = 0; i < e->groups_n; i++)
-        forward_restore_newer(&e->groups[i], &newer[i]);
+        older_nodes_restore_newer(&e->groups[i], &newer[i]);
     free(newer);
 }
 

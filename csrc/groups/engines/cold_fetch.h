@@ -1,9 +1,8 @@
 /* cold_fetch.h: suspends commands that need time series samples from object storage (commands/series/cold.h) until
  * Python has fetched them, and then retries them.
  *
- * A command that lacked samples has changed nothing. Later commands of the same client for the same key queue behind
- * it. Commands in transactions and scripts do not wait: they get an error, and find the samples when the client
- * retries.
+ * A command that lacked samples has changed nothing. Commands in transactions and scripts do not wait: they get an
+ * error, and find the samples when the client retries.
  */
 #ifndef ND_COLD_FETCH_H
 #define ND_COLD_FETCH_H
@@ -53,7 +52,7 @@ static inline bool cold_fetch_may_be_needed(nd_engine *e, const nd_cmdrow *row, 
            nd_store_get(e->store, vshard, &argv[1], (int64_t)(e->stamp >> 16), false, &found) == 1 &&
            found.type == ND_TYPE_COLD;
 }
-/* Queues the command and returns true if an earlier command of its client is waiting for object storage on the same
- * key. Called only while some command is waiting. */
+/* Queues the command and returns true if it must follow one of an older node (queues/older_nodes.h).
+ * Called only while some command is waiting. */
 bool cold_fetch_queue_behind_earlier(nd_engine *e, const vshard_request *req);
 #endif

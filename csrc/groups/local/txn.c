@@ -19,6 +19,8 @@
 #include "groups/scripts/optimistic.h"
 #include "groups/local/routing.h"
 #include "groups/rows/watch.h"
+#include "groups/engines/cold_fetch.h"
+#include "groups/txn/run_limits.h"
 
 #define APPEND_BYTES (2 * ND_BATCH_BYTES_MAX) /* size limit of a WAL append with several transactions */
 #define SCRIPTS_NS 5000000                    /* time budget for running scripts while one WAL append is assembled */
@@ -101,7 +103,7 @@ static void defer_or_forward(nd_engine *e, const txn *t, uint32_t vshard)
     uint8_t head[TXN_HEAD_BYTES];
     nd_arg argv[4];
     const nd_cmdrow *row = txn_encode_request(e, &t->ask, t->writes, head, argv);
-    if (t->locked != ND_VSHARD_NONE && t->waits.n >= LOCK_WAITS_MAX)
+    if (t->locked != ND_VSHARD_NONE && t->waits.n >= LOCK_WAITS_MAX && !t->ask.is_run)
         coordinator_submit(e, &t->ask, t->writes, &t->to);
     else if (t->locked != ND_VSHARD_NONE)
         locks_enqueue_txn(e, &(vshard_request){row, t->locked, 4, argv, &t->to}, t->waits.n);
@@ -174,10 +176,15 @@ void txn_submit(nd_engine *e, const txn_request *ask, const dest *to)
 {
     txn *t = txn_from_request(e, ask, to);
     const char *error = txn_find_groups_and_size(e, t);
-    if (error || !t->writes || t->away != ND_VSHARD_NONE || t->locked != ND_VSHARD_NONE) {
+    const bool starts = !error && t->away == ND_VSHARD_NONE && t->locked == ND_VSHARD_NONE;
+    if (starts && ask->is_run && (t->writes || e->colds->used) && run_return_if_too_long(e, &t->ask, to)) {
+        free_txn(t);
+        return;
+    }
+    if (!starts || !t->writes) {
         if (error)
             txn_refuse_or_distribute(e, t, error);
-        else if (t->away != ND_VSHARD_NONE || t->locked != ND_VSHARD_NONE)
+        else if (!starts)
             defer_or_forward(e, t, t->away);
         else if (watches_are_unchanged(e, ask, (int64_t)(e->stamp >> 16)))
             run_read_only(e, t);
@@ -295,10 +302,8 @@ static void add_txn_to_wal_append(nd_engine *e, txn_append *a, txn *t, bool alon
         add_receipt(a, group_batch_of(e, a, t->to.seq), t, n);
     ND_ASSERT(!t->to.tag || !n || t->group == group_number_of_vshard(e, t->to.seq));
     batch *b = alone ? e->rec_batches[0] : e->groups[t->group].part;
-    txn **last = alone && a->last ? &a->last->next : &b->txns;
-    while (*last)
-        last = &(*last)->next;
-    *last = a->last = t;
+    *(b->txns ? &b->last_txn->next : &b->txns) = t;
+    b->last_txn = t;
     b->needs_space |= t->needs_space;
 }
 
@@ -326,13 +331,6 @@ static void save_script_effects(nd_engine *e, txn *t, uint32_t depends_on)
     t->needs_space = x->needs_space;
 }
 
-/* Returns the connection that sent the script, or NULL if it is closed or is not a client of this worker. */
-static conn *client_of(const nd_engine *e, const txn *t)
-{
-    conn *c = t->call && t->to.src == SRC_LOCAL && !(t->to.conn & CONN_CALL) ? e->conns[t->to.conn] : NULL;
-    return c && c->origin.gen == t->to.gen ? c : NULL;
-}
-
 /* Queues a script behind the lock on vShard `locked`, or sends it to the coordinator if that is ND_VSHARD_NONE. `found`
  * is an undeclared key that the script needs, or NULL. */
 static void queue_or_distribute_script(nd_engine *e, txn *t, uint32_t locked, const nd_arg *found)
@@ -345,29 +343,6 @@ static void queue_or_distribute_script(nd_engine *e, txn *t, uint32_t locked, co
     else
         coordinator_submit(e, &t->ask, true, &t->to);
     finish_txn(e, t);
-}
-
-/* Moves script `t`, which followed `before` in the queue, to the queue of a vShard lock or to the coordinator (see
- * divert). Moves all later scripts of the same client connection too, which would otherwise overtake it. */
-static void reroute_pipelined_scripts(nd_engine *e, txn *before, txn *t, uint32_t locked, const nd_arg *found)
-{
-    conn *c = client_of(e, t);
-    const dest client = t->to;
-    const bool pipelined = t->call && client.src == SRC_LOCAL && !(client.conn & CONN_CALL);
-    if (c && c->scripts) {
-        if (locked == ND_VSHARD_NONE && c->tail - c->head == 1 && optimistic_admits_call(e, t->call->script))
-            t->call->flags |= CALL_EXCLUSIVE;
-        c->scripts = locked == ND_VSHARD_NONE && !(t->call->flags & CALL_EXCLUSIVE) ? SCRIPTS_APART : SCRIPTS_LOCKED;
-    }
-    queue_or_distribute_script(e, t, locked, found);
-    while (pipelined && (t = before ? before->next : e->txns->first)) {
-        if (!t->call || t->to.src != SRC_LOCAL || t->to.conn != client.conn || t->to.gen != client.gen) {
-            before = t;
-            continue;
-        }
-        dequeue_txn(e, before, t);
-        queue_or_distribute_script(e, t, locked, NULL);
-    }
 }
 
 /* Runs a script speculatively, and adds its writes to the WAL append being assembled. Returns false if the script must
@@ -395,13 +370,13 @@ static bool run_and_log_script(nd_engine *e, txn_append *a, txn *before, txn *t,
     dequeue_txn(e, before, t);
     if (how == SPECULATE_APART) {
         const nd_arg missing = bytes_view(&e->script->run.missing);
-        reroute_pipelined_scripts(e, before, t, ND_VSHARD_NONE, &missing);
+        queue_or_distribute_script(e, t, ND_VSHARD_NONE, &missing);
         return true;
     }
     if (how == SPECULATE_LOCKED) {
         const bool waits_again =
             t->waits.n < LOCK_WAITS_MAX && !(t->call && history_of(e, t->call->script)->was_distributed);
-        reroute_pipelined_scripts(e, before, t, waits_again ? outcome.vshard : ND_VSHARD_NONE, NULL);
+        queue_or_distribute_script(e, t, waits_again ? outcome.vshard : ND_VSHARD_NONE, NULL);
         return true;
     }
     if (how == SPECULATE_LEAVES) {
@@ -516,11 +491,11 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
         if (t->tried && !error) {
             tried_ns = tried_ns ? tried_ns : nd_clock_ns(CLOCK_MONOTONIC);
             if (run_and_log_script(e, &a, before, t, &m)) {
-                next = before ? before->next : e->txns->first; /* later scripts may have been dequeued too */
+                next = before ? before->next : e->txns->first;
                 continue;
             }
             if (alone)
-                break; /* stop, so that the client's later scripts cannot overtake this waiting one */
+                break; /* the others share its append, and would wait too */
             group_set_add_all(&e->txns->held, &t->groups);
             before = t;
             continue;

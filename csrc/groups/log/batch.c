@@ -121,14 +121,22 @@ void batches_free(nd_engine *e)
     free_batch_list(e->pool);
 }
 
-static op *batch_add_op(batch *b)
+op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origin *from)
 {
     if (b->n_ops == b->cap_ops) {
         b->cap_ops = b->cap_ops ? b->cap_ops * 2 : 64;
         b->ops = realloc(b->ops, b->cap_ops * sizeof *b->ops);
         ND_ASSERT(b->ops);
     }
-    return &b->ops[b->n_ops++];
+    op *o = &b->ops[b->n_ops++];
+    *o = (op){.to = *req->to, .is_counted = from != NULL, .vshard = (uint16_t)req->vshard, .row = req->row};
+    e->pending++;
+    if (from) {
+        from->pending++;
+        from->vshards |= 1ull << (req->vshard & 63);
+        from->last_batch = b->number > from->last_batch ? b->number : from->last_batch;
+    }
+    return o;
 }
 
 /* Whether a key of the command has the reserved prefix that encodes its database number (SELECT). Releases from before
@@ -226,21 +234,13 @@ static uint64_t receipt_tag_of(const nd_engine *e, const group *g, const vshard_
     return has_results ? slice_receipt_tag(&req->argv[1], req->vshard) : 0;
 }
 
-static void count_pending_command(origin *from, uint32_t vshard)
-{
-    from->is_overtaken &= from->pending > 0;
-    from->pending++;
-    from->vshards |= 1ull << (vshard & 63);
-}
-
 void submit_write(nd_engine *e, const vshard_request *req, origin *from)
 {
     uint32_t number = group_number_of_vshard(e, req->vshard);
     group *g = &e->groups[number];
     size_t size = logged_command_size(req->argv, req->argc);
     batch *b = open_batch(e, g, number, size);
-    op *o = batch_add_op(b);
-    *o = (op){.to = *req->to, .is_counted = from != NULL, .vshard = (uint16_t)req->vshard, .row = req->row};
+    op *o = batch_add_op(e, b, req, from);
     o->offset = log_append_command(&b->entry, req->row->id, vshard_for_log_entry(req->row, req->vshard), req->argv,
                                    req->argc, size);
     const uint64_t tag = receipt_tag_of(e, g, req);
@@ -256,12 +256,6 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
                          : 0;
     b->grows += grows;
     e->gathered_bytes += size + grows;
-    e->pending++;
-    if (from) {
-        count_pending_command(from, req->vshard);
-        from->last_batch = b->number > from->last_batch ? b->number : from->last_batch;
-        from->largest = size > from->largest ? (uint32_t)size : from->largest;
-    }
     e->m->commands_write++;
     count_group_command(e, req->vshard);
 }
@@ -273,48 +267,10 @@ void release_pending_op(nd_engine *e, const op *o)
         return;
     origin *from = find_client_origin(e, &o->to);
     if (from && from->pending && --from->pending == 0) {
-        from->vshards = from->promised = from->planned_ns = from->largest = 0;
+        from->vshards = from->promised = from->planned_ns = 0;
         if (o->to.src != SRC_LOCAL && !(o->to.src & SRC_REMOTE))
             window_reopen(e, o->to.src - 1u, o->to.conn, from);
     }
-}
-
-static batch *last_batch_up_to(batch *first, uint64_t number)
-{
-    batch *last = NULL;
-    for (batch *b = first; b; b = b->next)
-        last = b->number <= number ? b : last;
-    return last;
-}
-
-batch *last_proposed_batch_of_client(const group *g, const origin *from)
-{
-    return last_batch_up_to(g->flying, from->last_batch);
-}
-
-batch *last_batch_of_client(const group *g, const origin *from)
-{
-    if (g->open && g->open->number <= from->last_batch)
-        return g->open;
-    batch *sealed = last_batch_up_to(g->sealed, from->last_batch);
-    return sealed ? sealed : last_proposed_batch_of_client(g, from);
-}
-
-void defer_read(nd_engine *e, batch *b, const vshard_request *req, origin *from, uint64_t stamp)
-{
-    size_t size = logged_command_size(req->argv, req->argc);
-    if (e->deferred_bytes + size > e->cfg.gather_bytes_max) {
-        e->m->overload_refusals++;
-        deliver_error(e, req->to, e->texts[ND_TEXT_OVERLOAD]);
-        return;
-    }
-    op *o = batch_add_op(b);
-    *o = (op){.to = *req->to, .read = true, .is_counted = true, .vshard = (uint16_t)req->vshard, .row = req->row};
-    o->offset = log_append_command(&b->reads, req->row->id, (uint16_t)req->vshard, req->argv, req->argc, size);
-    o->arrival_stamp = stamp;
-    count_pending_command(from, req->vshard);
-    e->deferred_bytes += size;
-    e->pending++;
 }
 
 /* ---- splits ---- */

@@ -13,7 +13,7 @@
 
 typedef struct op {
     dest to;
-    bool read;       /* a read that waits for its client's earlier writes; its arguments are in batch.reads */
+    bool read;       /* a read that waits for earlier writes (queues/older_nodes.h); its arguments are in batch.reads */
     bool is_counted; /* it counts in its origin's `pending`, as the steps of a transaction do not */
     uint16_t vshard;
     uint32_t offset;
@@ -40,12 +40,12 @@ struct batch {
     bool needs_space;
     bool splits; /* the batch's only command is nd.split, which splits the group (split.h) */
     /* The remaining fields are for transactions (txn.h), and are 0 in other batches. */
-    bool is_part;         /* holds this group's transactions; `ops` has only reads; never in group.sealed */
-    bool joined;          /* part of a multi-group transaction, whose batches the log must accept all or none */
-    uint32_t done;        /* number of the batch's commands that have run so far */
-    uint32_t place;       /* the batch's position among the records of its log append */
-    struct txn *txns;     /* the transactions to run when this batch is committed */
-    struct batch *beside; /* the next batch that carries commands of the same transactions */
+    bool is_part;                /* holds this group's transactions; `ops` has only reads; never in group.sealed */
+    bool joined;                 /* part of a multi-group transaction, whose batches the log must accept all or none */
+    uint32_t done;               /* number of the batch's commands that have run so far */
+    uint32_t place;              /* the batch's position among the records of its log append */
+    struct txn *txns, *last_txn; /* the transactions to run when this batch is committed */
+    struct batch *beside;        /* the next batch that carries commands of the same transactions */
 };
 
 /* Returns the vShard (key partition) to store with a write in its log entry, or ND_VSHARD_NONE if the write affects all
@@ -100,11 +100,6 @@ void seal_open_batch(group *g);
 bool group_has_batch_up_to(const group *g, uint64_t number);
 /* Returns the tag under which replicas keep the results of a transaction's slice for this vShard. */
 uint64_t slice_receipt_tag(const nd_arg *tx, uint32_t vshard);
-/* Returns the last of the group's batches that may hold one of the client's commands, or NULL. The second function
- * considers only proposed batches. */
-batch *last_batch_of_client(const group *g, const origin *from);
-batch *last_proposed_batch_of_client(const group *g, const origin *from);
-/* Makes a read run at the end of that batch. The read must have arrived under the leader's lease, at `stamp`. Every state
- * from then on is recent enough for it, so it needs no lease when it runs. */
-void defer_read(nd_engine *e, batch *b, const vshard_request *req, origin *from, uint64_t stamp);
+/* Adds a request that awaits the batch's commit. The caller encodes it. `from` may be NULL. */
+op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origin *from);
 #endif

@@ -19,7 +19,7 @@ deferred_cmd *deferred_new(nd_engine *e, const vshard_request *req);
 /* Whether the command's deadline has passed. The client's worker has then already replied with an error. */
 bool deferred_is_past_deadline(const nd_engine *e, const deferred_cmd *k);
 /* Resubmits the command, unless its deadline has passed, and frees it. A command from another node is returned to its
- * sender if this worker no longer leads the group. See also forward_set_newer_aside. */
+ * sender if this worker no longer leads the group. */
 void deferred_resubmit_command(nd_engine *e, deferred_cmd *k);
 void deferred_drop(nd_engine *e, deferred_cmd *k);
 #endif

@@ -20,6 +20,7 @@
 #include "engine/entry.h"
 #include "groups/log/batch.h"
 #include "groups/queues/forward_queue.h"
+#include "groups/queues/older_nodes.h"
 #include "groups/queues/questions.h"
 #include "groups/requests/request.h"
 #include "groups/rows/run.h"
@@ -70,9 +71,6 @@ static uint64_t tag_for_sending(const nd_engine *e, const forward_cmd *k)
 static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
 {
     ND_ASSERT(k->state == FORWARD_QUEUED);
-    origin *from = is_guest(k) ? NULL : find_client_origin(e, &k->req.to);
-    if (has_batched_command(from, k->req.vshard))
-        from->is_overtaken = true;
     k->id = (uint32_t)++e->last_tag;
     k->tag = tag_for_sending(e, k);
     k->sent_us = k->tag ? nd_clock_us() : 0;
@@ -91,7 +89,7 @@ static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
         put64(q + FORWARD_PREFIX_BYTES, k->tag);
     put32(q + header, k->req.argc);
     memcpy(q + header + 4, k->req.args, k->req.n);
-    forward_queue_set_state(e, &g->away, k, FORWARD_SENT);
+    forward_queue_set_state(&g->away, k, FORWARD_SENT);
     e->m->commands_forwarded++;
 }
 
@@ -123,19 +121,12 @@ static bool waits_for_checkpoint(const nd_engine *e, const nd_cmdrow *row, const
     return e->waits.backlog.store_overflows && (row->flags & ND_CMD_WRITE) && !is_transaction_step(e, row, to);
 }
 
-/* Whether the command may leave the queue. A distributed transaction in doubt may take long to finish, and holds back
- * only this node's other ones. */
-static bool is_ready(const nd_engine *e, const away *a, const forward_cmd *k)
-{
-    return k->state == FORWARD_QUEUED && !(a->txn_doubts && k->req.row == e->spread_row && !is_guest(k));
-}
-
 /* Submits the queued commands locally, oldest first, now that this worker leads the group. */
 static void submit_queued_locally(nd_engine *e, group *g)
 {
     while (holds_leader_lease(g) && !e->fatal && !turn_time_exceeds_budget(e, e->remote_ns)) {
         forward_cmd *before = NULL, *k = g->away.first;
-        for (; k && !is_ready(e, &g->away, k); k = k->next)
+        for (; k && k->state != FORWARD_QUEUED; k = k->next)
             before = k;
         if (!k)
             return;
@@ -177,7 +168,7 @@ static remote *next_hop(nd_engine *e, const group *g)
     if (g->term <= g->away.refused)
         return NULL;
     if (g->leader && g->leader == e->member)
-        return NULL; /* it is handing over; if that fails, it must have all its commands to run them in order */
+        return NULL; /* it is handing over, and may keep the group */
     if (leader && leader->up)
         return takes_commands(leader) ? leader : NULL;
     if (!g->leader && now_ms - g->away.first->start_ms < ASK_OTHERS_MS)
@@ -200,70 +191,6 @@ static void refuse_command_outdated_by_split(nd_engine *e, group *g, forward_cmd
     free(k);
 }
 
-/* Whether new commands must wait for the replies to those sent before a split, a refusal or a change of leader. They
- * need not wait for transactions that the same coordinator has reported as progressing, which may take minutes. */
-static bool awaits_earlier_replies(const nd_engine *e, const group *g)
-{
-    const away *a = &g->away;
-    if (!a->sent || (a->term == g->term && a->leader == g->leader))
-        return false;
-    if (a->term != 0 || a->leader != g->leader || g != e->groups)
-        return true;
-    for (const forward_cmd *k = a->first; k; k = k->next)
-        if (k->state == FORWARD_SENT && !k->is_step && !(k->is_slow && k->req.row == e->spread_row))
-            return true;
-    return false;
-}
-
-static void send_steps_ahead(nd_engine *e, group *g)
-{
-    remote *r = g->away.unsent ? next_hop(e, g) : NULL;
-    if (!r)
-        return;
-    g->away.has_no_steps = true;
-    for (forward_cmd *k = g->away.unsent; k; k = k->next)
-        if (k->state == FORWARD_QUEUED && k->is_step)
-            send_command(e, g, r, k);
-}
-
-static bool is_queued_step(const forward_cmd *k) { return k->state == FORWARD_QUEUED && k->is_step; }
-static bool is_queued_in_vain(const forward_cmd *k) { return k->state == FORWARD_QUEUED && k->is_refused; }
-
-/* Removes the chosen commands, and returns them as a list. Answering or submitting one may change the group's queue. */
-static forward_cmd *take_commands(nd_engine *e, group *g, bool (*is_chosen)(const forward_cmd *))
-{
-    away taken = {0};
-    for (forward_cmd *k = g->away.first, *before = NULL, *next; k; k = next) {
-        next = k->next;
-        if (is_chosen(k))
-            forward_queue_append(&taken, forward_queue_remove(e, g, before, k));
-        else
-            before = k;
-    }
-    return taken.first;
-}
-
-static void submit_steps_ahead(nd_engine *e, group *g)
-{
-    if (g->away.declined || !holds_leader_lease(g))
-        return;
-    g->away.has_no_steps = true;
-    for (forward_cmd *k = take_commands(e, g, is_queued_step), *next; k; k = next) {
-        next = k->next;
-        submit_dequeued(e, k);
-    }
-}
-
-static void fail_refused_commands(nd_engine *e, group *g)
-{
-    g->away.has_refused = false;
-    for (forward_cmd *k = take_commands(e, g, is_queued_in_vain), *next; k; k = next) {
-        next = k->next;
-        deliver_error(e, &k->req.to, e->texts[ND_TEXT_DEPOSED]);
-        free(k);
-    }
-}
-
 /* ---- commands whose replies will not come ---- */
 
 /* Whether the command's reply is no longer awaited from its receiver: the connection to that `member` has broken or, if
@@ -278,27 +205,32 @@ static bool is_abandoned(const group *g, const forward_cmd *k, uint32_t member)
 }
 
 /* A write with a tag is then in doubt, and any other gets UNKNOWN. A read is sent again. A relayed command goes back to
- * its sender, because only that node knows the client's later commands. */
+ * its sender, because only that node knows whether the client still waits. */
 static void abandon_commands(nd_engine *e, group *g, uint32_t member)
 {
     away lost = {0};
     for (forward_cmd *k = g->away.first, *before = NULL, *next; k; k = next) {
         next = k->next;
-        const bool is_lost = is_abandoned(g, k, member);
-        if (is_lost) /* the failover gets a whole deadline, even if the old leader was slow before it failed */
-            progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
-        if (is_lost && (is_guest(k) || (is_write(k) && !k->tag))) {
-            forward_queue_append(&lost, forward_queue_remove_as_run(e, g, before, k));
+        if (!is_abandoned(g, k, member)) {
+            before = k;
             continue;
         }
-        if (is_lost)
-            (k->tag ? forward_queue_begin_doubt : forward_queue_return)(e, &g->away, k);
+        /* The failover gets a whole deadline, even if the old leader was slow before it failed. */
+        progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
+        if (is_guest(k) || (!k->tag && (is_write(k) || progress_is_overdue(e, &k->req.to, k->start_ms)))) {
+            forward_queue_append(&lost, forward_queue_remove(e, g, before, k));
+            continue;
+        }
+        if (k->tag)
+            forward_queue_begin_doubt(&g->away, k);
+        else
+            forward_queue_return(e, g, k);
         before = k;
     }
     for (forward_cmd *k = lost.first, *next; k; k = next) {
         next = k->next;
-        if (is_write(k))
-            deliver_error(e, &k->req.to, e->texts[ND_TEXT_UNKNOWN]);
+        if (is_write(k) || !is_guest(k))
+            deliver_error(e, &k->req.to, e->texts[is_write(k) ? ND_TEXT_UNKNOWN : ND_TEXT_DEPOSED]);
         else
             forward_reply_leadership_lost(e, &k->req.to);
         free(k);
@@ -338,21 +270,18 @@ static void queue_questions(nd_engine *e, away *a)
             k->has_question = true;
             forward_queue_insert(a, before, new_question(e, k));
         }
-    a->has_unasked = a->has_no_steps = false;
+    a->has_unasked = false;
     a->unsent = a->first;
 }
 
 /* ---- dispatching ---- */
 
-static void send_in_order(nd_engine *e, group *g, remote *r)
+static void send_queued_commands(nd_engine *e, group *g, remote *r)
 {
     away *a = &g->away;
-    a->term = g->term;
-    a->leader = g->leader;
-    a->member = r->member;
     for (forward_cmd *k = a->unsent, *next; k; k = next) {
         next = k->next;
-        if (!is_ready(e, a, k))
+        if (k->state != FORWARD_QUEUED)
             continue;
         if (split_outdates_command(g, k->req.row, &k->req.to))
             refuse_command_outdated_by_split(e, g, k);
@@ -371,22 +300,20 @@ void forward_dispatch(nd_engine *e, group *g)
         return;
     if (g->leader && a->reviewed != g->term)
         review_for_new_leader(e, g);
-    if (a->has_refused)
-        fail_refused_commands(e, g);
     if (a->has_unasked)
         queue_questions(e, a);
     remote *r = a->unsent && !g->leads ? next_hop(e, g) : NULL;
-    if (a->doubts || awaits_earlier_replies(e, g) || (r && a->sent && a->member != r->member)) {
-        if (!a->has_no_steps)
-            (g->leads ? submit_steps_ahead : send_steps_ahead)(e, g);
-        return;
-    }
-    if (g->open || g->sealed)
-        return; /* unproposed writes may be older than the queued commands, so they must go to the log first */
-    if (g->leads && !a->declined)
+    if (g->leads && !a->declined && !older_nodes_await_proposal(e, g))
         submit_queued_locally(e, g);
     else if (r)
-        send_in_order(e, g, r);
+        send_queued_commands(e, g, r);
+}
+
+void forward_dispatch_all(nd_engine *e)
+{
+    for (group *g = e->groups; g < e->groups + e->groups_n; g++)
+        if (g->away.unsent)
+            forward_dispatch(e, g);
 }
 
 void forward_reset_time_budget(nd_engine *e)
@@ -397,16 +324,19 @@ void forward_reset_time_budget(nd_engine *e)
         forward_dispatch(e, &e->groups[(e->m->turns + i) % e->groups_n]);
 }
 
+static void append_unsent(away *a, forward_cmd *k)
+{
+    forward_queue_append(a, k);
+    a->unsent = a->unsent ? a->unsent : k;
+    a->guests |= is_guest(k);
+}
+
 void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
 {
     forward_cmd *k = forward_queue_copy(e, req);
     if (!k)
         return;
-    forward_queue_append(&g->away, k);
-    if (!g->away.unsent)
-        g->away.unsent = k;
-    g->away.guests |= is_guest(k);
-    g->away.has_no_steps &= !k->is_step;
+    append_unsent(&g->away, k);
     forward_dispatch(e, g);
 }
 
@@ -422,195 +352,72 @@ void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req,
     k->tag = write->tag;
     k->sent_us = write->sent_us;
     forward_queue_append(&g->away, k);
-    forward_queue_begin_doubt(e, &g->away, k);
+    forward_queue_begin_doubt(&g->away, k);
     forward_dispatch(e, g);
-}
-
-forward_cmd *forward_set_scripts_aside(nd_engine *e)
-{
-    away *a = &e->groups[0].away, aside = {0};
-    forward_cmd *before = NULL;
-    for (forward_cmd *k = a->first; k; k = k->next) /* none may pass a script that has been sent */
-        before = k->script_client && k->state != FORWARD_QUEUED ? k : before;
-    for (forward_cmd *k; (k = before ? before->next : a->first);) {
-        if (!k->script_client) {
-            before = k;
-            continue;
-        }
-        forward_queue_unlink(e, a, before, k);
-        forward_queue_append(&aside, k);
-    }
-    return aside.first;
-}
-
-void forward_restore_scripts(nd_engine *e, forward_cmd *first)
-{
-    away *a = &e->groups[0].away;
-    if (!first)
-        return;
-    for (forward_cmd *k = first, *next; k; k = next) {
-        next = k->next;
-        forward_queue_append(a, k);
-        a->has_refused |= k->is_refused;
-    }
-    a->unsent = a->first;
-    forward_dispatch(e, e->groups);
-}
-
-away forward_set_newer_aside(group *g)
-{
-    away *a = &g->away;
-    forward_cmd *before = a->returned;
-    if (a->sent || a->steps_sent || a->doubts || a->txn_doubts)
-        for (forward_cmd *k = before ? before : a->first; k; k = k->next)
-            before = k->state == FORWARD_QUEUED ? before : k;
-    forward_cmd **link = before ? &before->next : &a->first;
-    away aside = *a;
-    aside.first = *link;
-    *link = a->cursor = NULL;
-    a->last = before;
-    a->unsent = a->unsent ? a->first : NULL;
-    return aside;
-}
-
-void forward_restore_newer(group *g, const away *aside)
-{
-    away *a = &g->away;
-    if (!aside->first)
-        return;
-    *(a->last ? &a->last->next : &a->first) = aside->first;
-    a->last = aside->last;
-    a->unsent = a->first;
-    a->reviewed = aside->reviewed;
-    a->guests |= aside->guests;
-    a->has_refused |= aside->has_refused;
-    a->has_no_steps &= aside->has_no_steps;
 }
 
 void forward_on_group_split(nd_engine *e, group *parent, group *child)
 {
     reject_forwarded(e, parent);
     forward_cmd *k = parent->away.first, *next;
-    /* Reset both forwarding queues. Their term becomes 0, which no leader has, so neither queue sends more commands
-     * until those in flight have their replies. */
-    parent->away = child->away =
-        (away){.member = parent->away.member, .leader = parent->away.leader, .has_unasked = true, .has_refused = true};
+    parent->away = child->away = (away){.has_unasked = true};
     for (; k; k = next) {
         away *a = &vshard_group(e, k->req.vshard)->away;
-        uint32_t *count = forward_queue_counter(e, a, k);
         next = k->next;
-        forward_queue_append(a, k);
-        a->unsent = a->first;
-        a->guests |= is_guest(k);
-        if (count)
-            ++*count;
+        append_unsent(a, k);
+        a->doubts += k->state == FORWARD_IN_DOUBT;
     }
 }
 
 void forward_to_new_leader(nd_engine *e, group *g, const vshard_request *req)
 {
-    const origin *from = find_client_origin(e, req->to);
     if (req->to->src & SRC_REMOTE)
         forward_reply_leadership_lost(e, req->to);
-    else if (req->to->patient && !(from && from->pending))
+    else if (req->to->patient)
         forward_enqueue(e, g, req);
     else
         deliver_error(e, req->to, e->texts[ND_TEXT_DEPOSED]);
 }
 
-void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *text)
+static void requeue_command(nd_engine *e, const batch *b, const op *o)
 {
-    forward_cmd *before = g->away.returned;
-    bool in_order = g->away.sent == 0;
-    for (uint32_t i = 0; i < b->n_ops; i++) {
-        const op *o = &b->ops[i];
-        const vshard_request req = batch_request_of(e, b, o);
-        release_pending_op(e, o);
-        if (o->to.src & SRC_REMOTE) {
-            forward_reply_not_leader(e, &o->to);
-            continue;
-        }
-        forward_cmd *k = NULL;
-        if (in_order && o->to.patient && !progress_is_overdue(e, &o->to, b->start_ms))
-            k = forward_queue_copy(e, &req);
-        else
-            deliver_error(e, &o->to, text);
-        if (!k)
-            continue;
-        k->start_ms = b->start_ms;
-        g->away.has_no_steps &= !k->is_step;
-        forward_queue_insert(&g->away, before, k);
-        before = k;
-    }
-    g->away.returned = before;
-    g->away.unsent = g->away.first;
-}
-
-/* Returns a copy of an overwritten command for the queue, or answers it and returns NULL. */
-static forward_cmd *copy_overwritten_command(nd_engine *e, const batch *b, const op *o)
-{
-    if (o->to.src & SRC_REMOTE) {
-        forward_reply_leadership_lost(e, &o->to);
-        return NULL;
-    }
-    const origin *from = find_client_origin(e, &o->to);
-    const bool may_be_overtaken = from ? from->is_overtaken : o->is_counted; /* a closed connection leaves no record */
-    if (may_be_overtaken || !o->to.patient || progress_is_overdue(e, &o->to, b->start_ms)) {
-        deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
-        return NULL;
-    }
     const vshard_request req = batch_request_of(e, b, o);
     forward_cmd *k = forward_queue_copy(e, &req);
-    if (k) {
-        k->start_ms = b->start_ms;
-        progress_renew(e, &o->to, &k->start_ms, progress_now_ms(e));
-    }
-    return k;
+    if (!k)
+        return;
+    k->start_ms = b->start_ms;
+    progress_renew(e, &o->to, &k->start_ms, progress_now_ms(e));
+    append_unsent(&vshard_group(e, o->vshard)->away, k); /* a split may have moved the vShard */
 }
 
-void forward_requeue_overwritten(nd_engine *e, const batch *first)
+void forward_requeue_batch(nd_engine *e, const batch *b, enum forward_outcome outcome)
 {
-    away newest_first = {0};
-    for (const batch *b = first; b; b = b->next)
-        for (const op *o = b->ops; o < b->ops + b->n_ops; o++) {
-            forward_cmd *k = copy_overwritten_command(e, b, o);
-            release_pending_op(e, o);
-            if (k)
-                forward_queue_insert(&newest_first, NULL, k);
-        }
-    for (forward_cmd *k = newest_first.first, *next; k; k = next) {
-        away *a = &vshard_group(e, k->req.vshard)->away; /* a split may have moved the vShard */
-        next = k->next;
-        forward_queue_insert(a, NULL, k);
-        a->returned = a->returned ? a->returned : k;
-        a->unsent = k;
-        a->has_no_steps &= !k->is_step;
+    for (const op *o = b->ops; o < b->ops + b->n_ops; o++) {
+        release_pending_op(e, o);
+        if (o->to.src & SRC_REMOTE)
+            (outcome == NOT_LEADER ? forward_reply_not_leader : forward_reply_leadership_lost)(e, &o->to);
+        else if (o->to.patient && !progress_is_overdue(e, &o->to, b->start_ms))
+            requeue_command(e, b, o);
+        else
+            deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
     }
-    for (group *g = e->groups; g < e->groups + e->groups_n; g++)
-        if (g->away.returned)
-            forward_dispatch(e, g);
 }
 
 /* ---- the receiving worker: the leader or a relay ---- */
 
 /* Relays a command to the leader, which the sender cannot reach. Returns false if this worker cannot reach the leader
- * either, or if it is no step and could overtake others in this worker's forwarding queue. */
+ * either. */
 static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const vshard_request *req)
 {
     away *a = &g->away;
     remote *leader = g->leader ? remote_find_or_add(e, g->leader) : NULL;
-    const bool waits = a->unsent || (a->sent && (a->term != g->term || a->member != g->leader));
-    if (!takes_commands(leader) || leader == from || (waits && !is_step(e, req)))
+    if (!takes_commands(leader) || leader == from)
         return false;
     forward_cmd *k = forward_queue_copy(e, req);
     if (!k)
         return true;
     forward_queue_append(a, k);
     a->guests = true;
-    if (!k->is_step) {
-        a->term = g->term;
-        a->leader = a->member = g->leader;
-    }
     send_command(e, g, leader, k);
     return true;
 }

@@ -1,23 +1,20 @@
 /* forward.h: forwards commands of clients that cannot follow redirects, for groups whose leader is on another node or
  * not yet elected.
  *
- * The worker that holds a replica queues these commands in order and sends them over its peer connection to the
+ * The worker that holds a replica queues these commands and sends them over its peer connection to the
  * leader's worker; replies return the same way. Each command carries the term in which the sender knows the leader, and
  * the number of vShards (key partitions) that it believes the group has. A receiver that does not lead such a group in
- * that term rejects the command unexecuted, and it is sent again ahead of all later commands. So a client's commands
- * keep their order, and none runs twice. Commands for a group without a leader wait until there is one, or until
- * shortly before their deadline.
+ * that term rejects the command unexecuted, and it is sent again. So none runs twice. No command waits for another's
+ * reply, since their order does not matter (turn/pipeline.h). Commands for a group without a leader wait until there is
+ * one, or until shortly before their deadline.
  *
  * When the connection breaks or another leader is known, the writes in flight are in doubt. The sender asks the present
- * leader about each one's tag (questions.h), and holds back other commands. A write that has a receipt gets its reply.
+ * leader about each one's tag (questions.h). A write that has a receipt gets its reply.
  * One without is sent again under a new tag, unless the leader's receipts are younger than it; then it gets UNKNOWN.
  * Below ND_LEVEL_RECEIPTS, writes have no tags: they wait for the old leader, and get UNKNOWN if the connection breaks.
  *
  * Only the client's node sends a write to another leader, since no other knows whether the client still waits. So a
  * leader returns a write that needs the coordinator. Below ND_LEVEL_RETURNED_WRITES, it passes the write on.
- *
- * Steps never wait for other commands, whose replies may depend on them. They are questions, and all requests that the
- * release of a lock may depend on, such as a participant's query about a lock of a former coordinator.
  *
  * A worker whose connection to the leader is down asks another member to relay the commands. That member relays only
  * while it is connected to the leader itself, and returns the commands that it could not deliver.
@@ -53,7 +50,6 @@ typedef struct forward_cmd {
     struct forward_cmd *next;
     enum forward_state state;
     uint32_t start_ms;
-    uint32_t script_client; /* call_header.client of this node's script for the coordinator, or 0 */
     /* These describe its latest sending. */
     uint32_t id;
     uint32_t member, leader; /* its receiver, and the leader as far as it was known */
@@ -61,9 +57,7 @@ typedef struct forward_cmd {
     uint64_t tag; /* 0 if it gets no receipt */
     uint64_t sent_us;
     bool is_step;
-    bool is_slow;      /* it has got the notice PROGRESS_SLOW */
     bool has_question; /* it is in doubt, and a question about it is under way */
-    bool is_refused; /* it must not be sent again: a later command of its client has run, or its deadline has passed */
     stored_request req;
 } forward_cmd;
 
@@ -74,33 +68,20 @@ typedef struct doubtful_write { /* one that this worker has proposed, with a tag
     uint32_t start_ms; /* of its deadline */
 } doubtful_write;
 void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req, const doubtful_write *write);
-/* Whether a script with this call_header.client waits here for the coordinator. */
-bool forward_has_script_of(const nd_engine *e, uint32_t client);
-/* Takes the unsent ones out of the queue, so that older requests can go before them. The second function appends them. */
-forward_cmd *forward_set_scripts_aside(nd_engine *e);
-void forward_restore_scripts(nd_engine *e, forward_cmd *first);
-/* Takes out the commands that have not left the queue yet. They are newer than those that have waited further on, as for
- * a lock, so call it before those are submitted again. The second function appends them. */
-away forward_set_newer_aside(group *g);
-void forward_restore_newer(group *g, const away *aside);
-/* Requeues, for the next leader, the commands of a batch of writes that the Raft log refused during a leader change.
- * They keep their arrival order in the group's forwarding queue. Commands from other nodes go back to their senders,
- * and any that cannot be requeued get the error `text`. The caller must call forward_dispatch afterwards. */
-void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *text);
-/* The same for a list of proposed batches that another leader has overwritten. Their commands go before all others, and
- * are dispatched. One gets an error instead if a later command of its client has been sent already. */
-void forward_requeue_overwritten(nd_engine *e, const batch *first);
+/* Requeues, for the next leader, the commands of a batch that the log has declined or another leader has overwritten.
+ * Commands from other nodes go back to their senders with this outcome. The caller must dispatch them afterwards. */
+void forward_requeue_batch(nd_engine *e, const batch *b, enum forward_outcome outcome);
 /* Queues for the group's new leader a command that did not run because leadership changed. The client gets an error
- * instead if it follows redirects itself, or if it has later writes pending, which may already have run. A command from
- * another node goes back to its sender. */
+ * instead if it follows redirects itself. A command from another node goes back to its sender. */
 void forward_to_new_leader(nd_engine *e, group *g, const vshard_request *req);
 /* Resets the time budget that commands from other nodes share in each event-loop iteration (clients/turn_time.h), and
  * resumes the commands that were queued because it was used up. */
 void forward_reset_time_budget(nd_engine *e);
 /* Sends the group's queued commands to its leader, or runs them here, if that has become possible. */
 void forward_dispatch(nd_engine *e, group *g);
+void forward_dispatch_all(nd_engine *e);
 /* Divides the parent group's queued commands between the parent and the new child group after a split. Unsent commands
- * from other nodes are rejected. Neither group sends anything more until its commands in flight have their replies. */
+ * from other nodes are rejected. */
 void forward_on_group_split(nd_engine *e, group *parent, group *child);
 /* Runs, relays or rejects a command from another node. `prefix` is the command's header in the message. */
 void forward_serve_command(nd_engine *e, const vshard_request *req, const uint8_t *prefix);

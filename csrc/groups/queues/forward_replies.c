@@ -5,6 +5,7 @@
 #include "groups/log/batch.h"
 #include "groups/log/receipts.h"
 #include "groups/queues/forward_queue.h"
+#include "groups/queues/older_nodes.h"
 #include "groups/rows/disk_damage.h"
 #include "groups/upcalls.h"
 
@@ -26,9 +27,6 @@ static void deliver_forwarded_reply(nd_engine *e, const forward_cmd *k, remote *
 static void relay_progress_notice(nd_engine *e, forward_cmd *k, uint8_t notice)
 {
     k->start_ms = (uint32_t)progress_start_ms(e, notice);
-    k->is_slow |= notice == PROGRESS_SLOW;
-    if (!k->is_step) /* queued commands may be waiting for its reply */
-        vshard_group(e, k->req.vshard)->away.moved_ms = progress_now_ms(e);
     progress_send(e, &k->req.to, notice);
 }
 
@@ -62,18 +60,18 @@ static void take_reply(nd_engine *e, group *g, remote *from, forward_cmd *k, uin
         free(k);
     } else if (outcome == NOT_LEADER || outcome == LEADS_NO_MORE) {
         a->refused = k->term > a->refused ? k->term : a->refused;
-        forward_queue_return(e, a, k);
+        forward_queue_return(e, g, k);
     } else if (outcome == NEEDS_COORDINATOR) {
         redirect_to_coordinator(e, forward_queue_remove(e, g, a->cursor, k), reply);
     } else if (k->tag && !is_guest(k) && !from->begun.len && is_unknown_error(e, reply)) {
         if (k->state == FORWARD_SENT)
-            forward_queue_begin_doubt(e, a, k);
+            forward_queue_begin_doubt(a, k);
     } else {
         if (reply->len && reply->ptr[0] != '-') {
             from->answered_id = k->id;
             from->answered_ms = progress_now_ms(e);
         }
-        deliver_forwarded_reply(e, forward_queue_remove_as_run(e, g, a->cursor, k), from, reply->ptr, reply->len);
+        deliver_forwarded_reply(e, forward_queue_remove(e, g, a->cursor, k), from, reply->ptr, reply->len);
         free(k);
     }
 }
@@ -98,7 +96,7 @@ bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n
     else if (k)
         take_reply(e, g, from, k, outcome, &reply);
     remote_drop_partial_reply(from);
-    if (k && (a->sent == 0 || a->term != g->term || a->has_unasked || a->has_refused))
+    if (k && (a->unsent || a->has_unasked))
         forward_dispatch(e, g);
     return true;
 }
@@ -149,9 +147,9 @@ void forward_take_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t 
     }
     if (proves_not_applied(k, &answer)) {
         e->m->doubts_resent++;
-        forward_queue_return(e, a, k);
+        forward_queue_return(e, g, k);
     } else {
-        reply_from_receipt(e, forward_queue_remove_as_run(e, g, a->cursor, k), &answer);
+        reply_from_receipt(e, forward_queue_remove(e, g, a->cursor, k), &answer);
     }
     e->went_on = true;
     forward_dispatch(e, g);
@@ -161,7 +159,7 @@ void forward_take_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t 
 
 static void fail_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k, const char *text)
 {
-    (k->state == FORWARD_QUEUED ? forward_queue_remove : forward_queue_remove_as_run)(e, g, before, k);
+    forward_queue_remove(e, g, before, k);
     deliver_error(e, &k->req.to, text);
     free(k);
 }
@@ -175,28 +173,24 @@ static forward_cmd *first_overdue_command(const group *g, uint32_t now_ms, uint3
     return k;
 }
 
-/* Returns when the command last came closer to its reply. `r` has the group's commands that were sent, or is NULL. */
-static uint64_t command_moved_ms(const nd_engine *e, const group *g, const remote *r, const forward_cmd *k)
+/* Returns when the command last came closer to its reply. */
+static uint64_t command_moved_ms(nd_engine *e, const group *g, const forward_cmd *k)
 {
+    const remote *r = k->state == FORWARD_SENT ? remote_find_or_add(e, k->member) : NULL;
     if (r) { /* the lane delivers in order, so the answer to an earlier command counts, but not that to a later one */
-        const bool follows = k->state == FORWARD_QUEUED || (int32_t)(k->id - r->answered_id) > 0;
-        const uint64_t lane_ms = follows && r->answered_ms > r->moved_ms ? r->answered_ms : r->moved_ms;
-        return k->state == FORWARD_QUEUED && g->away.moved_ms > lane_ms ? g->away.moved_ms : lane_ms;
+        const bool follows = (int32_t)(k->id - r->answered_id) > 0;
+        return follows && r->answered_ms > r->moved_ms ? r->answered_ms : r->moved_ms;
     }
-    if (g->leads && (g->open || g->sealed)) /* see forward_dispatch */
-        return batches_moved_ms(e, g);
-    return remotes_moved_ms(e, g->first, g->away.moved_ms);
+    return older_nodes_await_proposal(e, g) ? batches_moved_ms(e, g) : remotes_moved_ms(e, g->first, g->away.moved_ms);
 }
 
 static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
 {
-    const remote *in_order = g->away.sent ? remote_find_or_add(e, g->away.member) : NULL;
     for (forward_cmd *k = g->away.first; k; k = k->next) {
-        const remote *r = k->state == FORWARD_SENT && k->is_step ? remote_find_or_add(e, k->member) : in_order;
-        /* A grace period ends with the term, as the new leader's commands wait for those sent to the old one. */
+        /* A grace period ends with the term, as its leader may be gone. */
         if (k->term != g->term && !timeout_has_elapsed(k->start_ms, now_ms, 0))
             k->start_ms = now_ms;
-        progress_renew(e, &k->req.to, &k->start_ms, command_moved_ms(e, g, r, k));
+        progress_renew(e, &k->req.to, &k->start_ms, command_moved_ms(e, g, k));
     }
 }
 
@@ -214,8 +208,8 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
             fail_command(e, g, before, k, kind == ND_TEXT_CLUSTERDOWN ? group_down_text(e, g) : e->texts[kind]);
         }
         g->away.refused = 0; /* retry a leader that refused: after a failed handover it keeps its term */
-        g->away.declined = g->away.has_no_steps = false;
-        g->away.has_unasked = g->away.doubts || g->away.txn_doubts;
+        g->away.declined = false;
+        g->away.has_unasked = g->away.doubts != 0;
         forward_dispatch(e, g);
     }
 }

@@ -3,7 +3,7 @@
 
 #include "base/clock.h"
 #include "clients/progress.h"
-#include "groups/queues/forward.h"
+#include "groups/queues/older_nodes.h"
 
 void locks_init(nd_engine *e)
 {
@@ -151,20 +151,13 @@ bool may_propose_deletes(nd_engine *e, uint32_t vshard)
            nd_store_fence_state(e->store, vshard) == ND_FENCE_OPEN;
 }
 
-/* Commands from another node, and calls from Python, do not tell their clients apart. */
-static uint32_t client_hash(const dest *to)
-{
-    const uint32_t conn = to->src & SRC_REMOTE || to->conn & CONN_CALL ? CONN_CALL : to->conn;
-    return (uint32_t)nd_mix64((uint64_t)to->src << 32 | conn);
-}
-
 bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                          const dest *to)
 {
     const vshard_lock *v = &e->locks->v[vshard];
     if (lock_keys_conflict(&v->covered, row, argv, argc))
         return false;
-    return !to || !v->first || !key_filter_has(&v->clients, client_hash(to));
+    return !older_node_has_lock_waiter(e, v->first, to);
 }
 
 bool locks_block_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key)
@@ -201,19 +194,10 @@ void txn_progress_end_grace(nd_engine *e, deferred_cmd *k)
         restart_deadline(e, k, PROGRESS_MADE);
 }
 
-static void record_waiting_client(const nd_engine *e, vshard_lock *v, const deferred_cmd *k)
-{
-    if (k->req.row != e->lock_row && k->req.row != e->optimistic_read_row)
-        key_filter_add(&v->clients, client_hash(&k->req.to));
-}
-
 static void enqueue_lock_waiter(nd_engine *e, uint32_t at, deferred_cmd *k)
 {
     vshard_lock *v = &e->locks->v[at];
     e->locked_n += !is_locked_or_has_waiters(v);
-    if (!v->first)
-        v->clients = (key_filter){0};
-    record_waiting_client(e, v, k);
     if (v->first)
         v->last->next = k;
     else
@@ -266,16 +250,13 @@ void locks_resume_waiting(nd_engine *e)
     for (uint32_t i = 0; i < k->ended.n && !e->fatal; i++) { /* the list may grow during the loop */
         vshard_lock *v = &k->v[k->ended.v[i]];
         group *g = vshard_group(e, k->ended.v[i]);
-        const away newer = forward_set_newer_aside(g);
+        const away newer = older_nodes_set_newer_aside(e, g);
         k->serves = true;
         v->moved_ms = progress_now_ms(e);
         while (v->first && v->state == STATE_UNLOCKED && !e->fatal)
             resume_waiting_commands(e, dequeue_first(e, v));
         k->serves = false;
-        v->clients = (key_filter){0};
-        for (const deferred_cmd *left = v->first; left; left = left->next)
-            record_waiting_client(e, v, left);
-        forward_restore_newer(g, &newer);
+        older_nodes_restore_newer(g, &newer);
     }
     k->ended.n = 0;
 }
@@ -286,13 +267,13 @@ void locks_forward_waiting(nd_engine *e, group *g)
 {
     if (!e->locked_n)
         return;
-    const away newer = forward_set_newer_aside(g);
+    const away newer = older_nodes_set_newer_aside(e, g);
     for (uint32_t v = g->first; v <= g->last && e->locked_n && !e->fatal; v++)
         while (e->locks->v[v].first && !e->fatal) {
             e->went_on = true;
             resume_waiting_commands(e, dequeue_first(e, &e->locks->v[v]));
         }
-    forward_restore_newer(g, &newer);
+    older_nodes_restore_newer(g, &newer);
 }
 
 /* Clears the group's in-memory locks, which date from an earlier Raft term. */

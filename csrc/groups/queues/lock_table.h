@@ -28,7 +28,6 @@ typedef struct vshard_lock { /* the in-memory lock state of one vShard */
     struct deferred_cmd *first, *last; /* queue of waiting commands, oldest first */
     lock_keys keys;                    /* the keys that `tx` locks */
     lock_keys covered;                 /* `keys`, plus the keys of earlier locks that may still be open */
-    key_filter clients;                /* hashes of the clients that have a command in the queue */
     bool slow;                         /* `tx` is making progress with large values (txn_progress.h) */
     uint64_t moved_ms;                 /* when the lock was last released, or its holder known to make progress */
     uint64_t changed_us;               /* when `state` was last set */
@@ -83,7 +82,7 @@ bool locks_hold_vshard(const nd_engine *e, uint32_t vshard);
 /* Returns the vShard whose lock the command must wait for, or ND_VSHARD_NONE. Call only while e->locked_n is not 0. */
 uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard);
 /* Whether a command that locks_blocking_vshard stops may run all the same: its keys do not conflict with those of the
- * lock, and its client has nothing in the lock's queue. `to` is NULL if the client has no other command under way. */
+ * lock, and it follows no command of an older node (older_nodes.h). `to` may be NULL. */
 bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                          const dest *to);
 /* Queues a command until locked_vshard is unlocked, or replies with an error if it cannot be queued. */

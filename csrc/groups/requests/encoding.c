@@ -13,6 +13,9 @@ const nd_cmdrow *txn_encode_request(const nd_engine *e, const txn_request *ask, 
     const nd_cmdrow *row = writes ? e->exec_row : e->read_row;
     put32(head, ask->n);
     head[4] = ask->single;
+    if (ask->is_run &&
+        e->level >= ND_LEVEL_DIVIDED_REQUESTS) /* from then on, a leader ignores flags that it does not know */
+        head[4] |= REQUEST_RUN | (ask->is_first_run ? REQUEST_FIRST_RUN : 0);
     argv[0] = command_name_arg(row);
     argv[1] = (nd_arg){head, TXN_HEAD_BYTES};
     argv[2] = ask->watches;
@@ -38,7 +41,9 @@ txn_request txn_decode_request(const nd_arg *argv, uint32_t argc)
                          .watches = argv[2],
                          .n = get32(argv[1].ptr),
                          .single = argv[1].ptr[4] & 1,
-                         .divided = argv[1].ptr[4] & REQUEST_DIVIDED};
+                         .divided = argv[1].ptr[4] & REQUEST_DIVIDED,
+                         .is_run = argv[1].ptr[4] & REQUEST_RUN,
+                         .is_first_run = argv[1].ptr[4] & REQUEST_FIRST_RUN};
 }
 
 bool next_command(nd_engine *e, const txn_request *ask, size_t *at, command *c)

@@ -5,12 +5,14 @@
 #include "groups/requests/request.h"
 
 #define TXN_BYTES_MAX (ND_ENTRY_BYTES_MAX - 65536) /* most bytes that a transaction may log, to fit one WAL append */
-#define TXN_HEAD_BYTES 5                           /* request header: u32 number of commands, u8 txn_request.single */
+#define TXN_HEAD_BYTES 5                           /* request header: u32 number of commands, u8 flags; 1 = single */
 #define WATCH_HEADER 16                            /* size of the fields before each key in txn_request.watches */
 /* Flag in a request to the coordinator: its optimistic reads have failed, so the coordinator need not try them again. */
 #define READ_FAILED 4
-#define REQUEST_WRITES 2  /* likewise: it has a write */
-#define REQUEST_DIVIDED 8 /* likewise: txn_request.divided */
+#define REQUEST_WRITES 2     /* likewise: it has a write */
+#define REQUEST_DIVIDED 8    /* likewise: txn_request.divided */
+#define REQUEST_RUN 16       /* in a request to a leader: txn_request.is_run */
+#define REQUEST_FIRST_RUN 32 /* likewise: txn_request.is_first_run */
 
 /* A request to run a transaction; the buffers belong to the caller. `commands` is encoded as in a log entry (batch.c),
  * with vShard ND_VSHARD_NONE for a command that has no key, or keys in several vShards. `watches` has, for each watched
@@ -20,6 +22,8 @@ typedef struct txn_request {
     uint32_t n;
     bool single;  /* a single command, whose reply is not wrapped in an array */
     bool divided; /* `commands` holds shares (txn/shares.h), and the reply is their results; for the coordinator only */
+    bool is_run;  /* a connection's plain commands on one slot, which need not all run (txn/run_limits.h) */
+    bool is_first_run; /* that run has its connection's oldest command, and there is room for large replies */
 } txn_request;
 
 #define TXN_LEFT_OUT "ERR applied, but its reply is left out: the replies exceed output_bytes_max"

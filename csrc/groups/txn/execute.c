@@ -6,12 +6,14 @@
 #include "channels/pubsub.h"
 #include "clients/clients.h"
 #include "clients/costs.h"
+#include "clients/turn_time.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
 #include "groups/log/receipts.h"
 #include "groups/rows/run.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/participants.h"
+#include "groups/txn/run_limits.h"
 #include "groups/txn/timing.h"
 #include "groups/vshard/write.h"
 #include "groups/rows/watch.h"
@@ -119,15 +121,57 @@ static void run_key_by_key(nd_engine *e, const command *c, part_runner *run_part
         nd_reply_int(reply, sum);
 }
 
+/* A read that is in the log has a place among its entry's commands, even if it does not run here. */
+static void skip_read(nd_engine *e, const command *c, const dest *to)
+{
+    batch *part = vshard_group(e, c->vshard)->part;
+    if (part && !e->coordinator->merged && txn_logs_command(to, c))
+        part->done++;
+}
+
+/* Runs a connection's run. Its reply ends before the first read that does not fit, unless a write follows. */
+static void execute_run(nd_engine *e, const txn_request *ask, const dest *to, nd_reply *r)
+{
+    const uint64_t busy_ns = e->busy_ns;
+    uint32_t n = 0, unrepeatable = UINT32_MAX; /* is counted only when it matters */
+    bool has_ended = false;
+    command c;
+    for (size_t at = 0; !e->fatal && next_command(e, ask, &at, &c);) {
+        const size_t before = r->len;
+        n++;
+        if (has_ended) {
+            skip_read(e, &c, to);
+            continue;
+        }
+        run_single_command(e, &c, r);
+        const bool fits = run_has_room_for_read(e, ask, to, r->len);
+        if (fits && !turn_time_exceeds_budget(e, e->busy_ns - busy_ns))
+            continue;
+        unrepeatable = unrepeatable == UINT32_MAX ? run_count_up_to_last_write(e, ask) : unrepeatable;
+        has_ended = n >= unrepeatable;
+        if (!fits && n > unrepeatable) {
+            r->len = before;
+        } else if (r->len > run_reply_bytes_max(e)) {
+            r->len = before;
+            nd_reply_error(r, TXN_LEFT_OUT);
+        }
+    }
+}
+
 void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to)
 {
     nd_reply *r = &e->reply;
     r->len = 0;
     r->resp = to->resp;
     e->clients->served = to;
-    const timing_start start = timing_begin(e);
     if (!ask->single)
         nd_reply_array(r, ask->n);
+    if (ask->is_run) {
+        execute_run(e, ask, to, r);
+        e->clients->served = NULL;
+        return;
+    }
+    const timing_start start = timing_begin(e);
     command c;
     for (size_t at = 0; !e->fatal && next_command(e, ask, &at, &c);) {
         size_t before = r->len;

@@ -28,7 +28,6 @@ typedef struct txn {
 } txn;
 
 typedef struct txn_append { /* tracks the transactions added to the WAL append being assembled */
-    txn *last;              /* the transaction added last; if no group is replicated, all form one list */
     uint32_t n;
     size_t bytes; /* total size of the commands of the added transactions */
     write_set written;

@@ -48,5 +48,5 @@ static inline void noop_record_outcome(nd_engine *e, const nd_cmdrow *row, uint3
 bool noop_needs_cold_data(nd_engine *e, const vshard_request *req);
 /* Runs the write with the store read-only. If it changes nothing, sends its reply and returns true: no log entry is
  * needed. Otherwise returns false, and the caller must handle the write as usual. */
-bool noop_try_without_logging(nd_engine *e, const vshard_request *req, const origin *from);
+bool noop_try_without_logging(nd_engine *e, const vshard_request *req);
 #endif

@@ -1,9 +1,10 @@
 /* read.c: see read.h. */
 #include "groups/vshard/read.h"
 
-#include "clients/backpressure.h"
+#include "clients/conn.h"
 #include "groups/engines/cold_fetch.h"
 #include "groups/engines/vector_sets.h"
+#include "groups/queues/older_nodes.h"
 #include "groups/rows/run.h"
 
 static void answer_read(nd_engine *e, const vshard_request *req)
@@ -21,21 +22,11 @@ static void answer_read(nd_engine *e, const vshard_request *req)
 
 void run_read(nd_engine *e, batch *b, const op *o)
 {
-    if (dest_is_gone(e, &o->to))
-        return;
-    /* Refuse the read if the client's worker has a backlog of replies. If postponed, it would see later writes. */
-    if (peer_is_behind(e, &o->to)) {
-        e->m->overload_refusals++;
-        deliver_error(e, &o->to, e->texts[ND_TEXT_OVERLOAD]);
-        return;
-    }
     const vshard_request req = batch_request_of(e, b, o);
     if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_queue_behind_earlier(e, &req))
         return;
-    const group *g = vshard_group(e, o->vshard);
     const uint64_t stamp = e->stamp;
-    /* By the present time, a key could seem expired whose lifetime a later write or another leader has extended. */
-    e->stamp = (int64_t)(o->arrival_stamp >> 16) >= g->now_ms ? o->arrival_stamp : (uint64_t)g->now_ms << 16;
+    e->stamp = older_node_read_stamp(e, o);
     answer_read(e, &req);
     e->stamp = stamp;
 }
