@@ -17,6 +17,7 @@
 #include "clients/backpressure.h"
 #include "clients/progress.h"
 #include "clients/turn_time.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 
 #define PARKED_UNREAD 0  /* a special time on the first parked command: all wait until the client reads */
@@ -188,6 +189,7 @@ static void move_oldest_to_front(const nd_engine *e, origin *from)
         at += QUEUED_HEADER + get32(from->parked.p + at);
     if (at == from->parked_at || at == from->parked.len)
         return;
+    MARK("window-lets-oldest-pass");
     uint8_t *front = from->parked.p + from->parked_at;
     bytes oldest = {0};
     bytes_add(&oldest, from->parked.p + at, QUEUED_HEADER + get32(from->parked.p + at));

@@ -2,6 +2,7 @@
 #include "groups/refusal.h"
 
 #include "channels/tracking.h"
+#include "engine/disturb.h"
 #include "groups/local/txn.h"
 #include "groups/log/batch.h"
 #include "groups/log/log_tail.h"
@@ -62,6 +63,7 @@ void retry_overwritten_batches(nd_engine *e, group *g, uint64_t index, uint64_t 
         last = g->flying;
     if (!last)
         return;
+    MARK("batch-overwritten");
     last->next = NULL;
     for (batch *b = first, *next; b; b = next) {
         next = b->next;

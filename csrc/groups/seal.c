@@ -2,6 +2,7 @@
 #include "groups/seal.h"
 
 #include "clients/progress.h"
+#include "engine/disturb.h"
 #include "groups/log/batch.h"
 #include "groups/queues/forward.h"
 #include "groups/log/log_tail.h"
@@ -38,7 +39,7 @@ static void rotate_pending_groups(list *groups, uint32_t first)
  * transaction lock their keys in the meantime. */
 static void requeue_old_term_batches(nd_engine *e, group *g)
 {
-    if (!g->sealed || !g->sealed->term || g->sealed->term == g->term)
+    if (!g->sealed || !g->sealed->term || (g->sealed->term == g->term && !DISTURBS("batch-returns")))
         return;
     batches_requeue_for_leader(e, batches_detach_unproposed(g));
     e->went_on = true;

@@ -2,6 +2,7 @@
 #include "clients/clients.h"
 #include "clients/window.h"
 #include "commands/cmd_staging.h"
+#include "engine/disturb.h"
 #include "groups/log/batch.h"
 #include "groups/rows/damage.h"
 #include "groups/rows/disk_damage.h"
@@ -40,6 +41,8 @@ static bool refuse_if_group_halted(nd_engine *e, const nd_cmdrow *row, const cha
 void submit(nd_engine *e, const vshard_request *req, origin *from)
 {
     group *shared = replicated_group_of(e, req->vshard);
+    if (DELAYS(e, "worker-delays", req))
+        return;
     if (__builtin_expect((req->row->flags & (ND_CMD_TXN | ND_CMD_PYTHON)) != 0, 0)) {
         const bool waits = shared && (!shared->leads || !shared->lease_us || shared->away.first);
         if (req->row->flags & ND_CMD_PYTHON)

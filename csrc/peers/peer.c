@@ -32,7 +32,9 @@
 #include "clients/budget.h"
 #include "clients/large_replies.h"
 #include "clients/progress.h"
+#include "clients/turn_time.h"
 #include "clients/window.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/queues/parking.h"
 #include "groups/requests/request.h"
@@ -309,7 +311,8 @@ void peers_send(nd_engine *e)
         if (w == e->cfg.self)
             continue;
         e->peers[w].has_unpublished = false;
-        push_commands(e, w);
+        if (!DISTURBS("ring-holds"))
+            push_commands(e, w);
         push_replies(e, w);
         window_send_acknowledgements(e, w);
         blocking_send_to_worker(e, w);
@@ -350,7 +353,7 @@ static void queue_waiting_command(nd_engine *e, uint32_t worker, origin *from, c
 /* A read may overtake waiting writes, but not those of its own client, whose window its reply could fill. */
 static bool must_queue_command(const nd_engine *e, const peer *p, const origin *from, const nd_cmdrow *row)
 {
-    return has_reply_backlog(p) ||
+    return has_reply_backlog(p) || DISTURBS("peer-backlog-holds") ||
            (row->flags & ND_CMD_WRITE ? p->waiting_n || write_must_wait(e, row) : from && from->waiting);
 }
 
@@ -482,8 +485,9 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
         park_as_first(e, from, past, q, (size_t)(data + *at - q));
     else if (!from && !parking_delays_command(e, &(vshard_request){row, vshard, argc, e->argv, &to}, NULL, NULL))
         submit(e, &(vshard_request){row, vshard, argc, e->argv, &to}, NULL);
-    if (from && e->busy_ns != busy_ns)
-        window_charge_run_time(e, worker, to.conn, from, e->busy_ns - busy_ns);
+    const uint64_t took_ns = DISTURBS("window-parks") ? COST_NS_MAX : e->busy_ns - busy_ns;
+    if (from && took_ns)
+        window_charge_run_time(e, worker, to.conn, from, took_ns);
     return true;
 }
 

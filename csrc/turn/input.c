@@ -14,6 +14,7 @@
 #include "clients/large_replies.h"
 #include "clients/latency.h"
 #include "clients/tls.h"
+#include "engine/disturb.h"
 #include "groups/engines/feed.h"
 #include "groups/engines/pacing.h"
 #include "groups/queues/parking.h"
@@ -174,7 +175,7 @@ static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
     uint32_t prefetched = 0; /* prefetched commands that are not dispatched yet */
     const uint64_t busy_ns = e->busy_ns;
     while (at < n && (at ? may_dispatch(e, c) : may_process_input(e, c))) {
-        if (front_turn_is_spent(e, busy_ns)) {
+        if (front_turn_is_spent(e, busy_ns) || DISTURBS("input-yields")) {
             conn_resume(e, c);
             break;
         }

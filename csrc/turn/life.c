@@ -1,4 +1,5 @@
 /* life.c: creates and frees a worker's engine, and runs Python's internal calls. */
+#include "engine/disturb.h"
 #include "turn/turn.h"
 
 #include <errno.h>
@@ -348,6 +349,7 @@ void nd_engine_free(nd_engine *e)
     if (e->epoll_fd >= 0)
         close(e->epoll_fd);
     pipelines_free(e);
+    DISTURB_FREE(e);
     forward_free(e);
     questions_free(e);
     receipts_free(e);

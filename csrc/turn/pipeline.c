@@ -1,5 +1,6 @@
 /* pipeline.c: decides what a connection's operations wait for, and starts those of the ordered queue (pipeline.h). */
 #include "clients/budget.h"
+#include "clients/clients.h"
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/rows/key_sets.h"

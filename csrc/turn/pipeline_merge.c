@@ -10,6 +10,7 @@
  * merged, and that allowance follows the size of the connection's replies. A read whose reply is left out anyway runs
  * again, unless a later operation has written its keys.
  */
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/rows/key_sets.h"
@@ -131,6 +132,7 @@ txn_request merge_encode_transaction(const nd_engine *e, const conn *c, const me
 static void fail_operations(nd_engine *e, conn *c, const merge *m, const nd_arg *error)
 {
     const bool runs_again = reply_is_refusal(error);
+    MARK("merged-transaction-fails");
     operation *o = c->pipeline->first;
     for (uint32_t i = 0; i < m->n; i++) {
         operation *next = o->next;

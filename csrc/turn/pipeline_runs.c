@@ -4,6 +4,7 @@
  * leader may answer only its first commands, or ask for a shorter one (groups/txn/run_limits.h). The other commands then
  * stay in their queue. If a run is refused, its commands go one by one, so each fails only for its own reasons.
  */
+#include "engine/disturb.h"
 #include "engine/group.h"
 #include "turn/front.h"
 #include "turn/pipeline_impl.h"
@@ -116,6 +117,7 @@ static void fail_run(nd_engine *e, conn *c, slot_queue *q, const nd_arg *reply)
     bytes_add(&copy, reply->ptr, reply->len);
     const nd_arg error = bytes_view(&copy);
     const bool runs_again = reply_is_refusal(&error) && !reply_is_outage_error(error.ptr, error.len);
+    MARK("run-fails");
     const bool writes = conn_slot_at(c, q->first->seq)->write;
     operation *o = q->first;
     for (uint32_t i = 0; i < q->run_length; i++) {

@@ -1,6 +1,7 @@
 /* pipeline_send.c: sends the request of queued operations to its worker, when there is room for it (pipeline.h). */
 #include "clients/backpressure.h"
 #include "clients/window.h"
+#include "engine/disturb.h"
 #include "groups/coordinator/intake.h"
 #include "groups/queues/parking.h"
 #include "groups/upcalls.h"
@@ -31,7 +32,7 @@ bool pipeline_may_start(nd_engine *e, conn *c, const operation *o, uint64_t busy
         c->full = true;
         return false;
     }
-    if (!front_turn_is_spent(e, busy_ns))
+    if (!front_turn_is_spent(e, busy_ns) && !DISTURBS("pipeline-yields"))
         return true;
     conn_resume(e, c);
     return false;

@@ -14,6 +14,7 @@
 #include "clients/cpu_lag.h"
 #include "clients/latency.h"
 #include "clients/turn_time.h"
+#include "engine/disturb.h"
 #include "engine/remotes.h"
 #include "clients/progress.h"
 #include "groups/engines/cold_fetch.h"
@@ -50,6 +51,7 @@ int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung)
     e->python_commands = 0;
     if (__builtin_expect(e->evictor->bytes_max != 0, 0)) /* other workers may have made room, or used it up */
         evict_enforce_limit(e);
+    DISTURB_BEGIN_TURN(e);
     forward_reset_time_budget(e);
     parking_resume_fetched(e);
     if (e->waits.backlog.rounds % 2 == 0)
@@ -152,6 +154,7 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     wait_queue_tick(e);
     if (nd_clock_is_simulated())
         blocking_on_timer(e);
+    DISTURB_BEGIN_TURN(e);
     coordinator_tick(e);
     follower_read_tick(e);
     parking_tick(e);

@@ -21,6 +21,7 @@
 #include "clients/databases.h"
 #include "clients/moved.h"
 #include "commands/stream/stream.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "store/once.h"
@@ -667,6 +668,7 @@ static void try_command_on_key(nd_engine *e, conn *c, uint32_t key)
         argv[1] = c->py_argv[key];
         argc = 2;
     }
+    MARK("blocked-client-tries");
     bool taken = e->blocking->keyed(e, c, row, argv, argc);
     ND_ASSERT(taken); /* a command that is already kept is never put back */
     free(argv);

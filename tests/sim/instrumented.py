@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from csrc import build_objects
-from tests.sim import mutant
+from tests.sim import disturbances, mutant
 
 FLAGS = {"address": ["-O1", "-g1", "-fsanitize=address"], "coverage": ["-O0", "--coverage"]}
 REPORTED = ("groups/queues/*.c", "groups/refusal.c", "turn/pipeline*.c", "peers/*.c", "waiting/*.c")
@@ -20,7 +20,8 @@ LIBRARY_VARIABLE = "NODEDB_TEST_INSTRUMENTED_CORE"  # set in the process that si
 
 def build(flags: list[str], directory: Path) -> Path:
     command = ["gcc", *flags, "-std=gnu11", *build_objects.machine_flags(), "-fPIC", "-fvisibility=hidden", "-w"]
-    objects = build_objects.compile_all(build_objects.core_files(), command, directory)
+    sources = [*build_objects.core_files(), disturbances.IMPLEMENTATION]
+    objects = build_objects.compile_all(sources, [*command, disturbances.FLAG], directory)
     bindings = build_objects.object_path(build_objects.BUILD / f"{mutant.NATIVE}.c", build_objects.EXTENSION_OBJECTS)
     library = directory / "_native.abi3.so"
     return build_objects.link(["gcc", "-shared", *flags], [*objects, bindings], build_objects.LIBRARIES, library)
@@ -58,7 +59,7 @@ def run(kind: str, arguments: list[str]) -> int:
 if __name__ == "__main__":
     if library := os.environ.get(LIBRARY_VARIABLE):
         mutant.import_core(Path(library))
-        from tests.sim.__main__ import main
+        from tests.sim.command_line import main
 
         main()
     elif sys.argv[1:2] and sys.argv[1] in FLAGS:

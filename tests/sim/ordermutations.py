@@ -2,79 +2,45 @@
 
 from tests.sim.mutation import Mutation
 
-BATCH = "csrc/groups/log/batch.c"
-FORWARD = "csrc/groups/queues/forward.c"
-READ = "csrc/groups/vshard/read.c"
-REFUSAL = "csrc/groups/refusal.c"
+PIPELINE = "csrc/turn/pipeline.c"
+RUNS = "csrc/turn/pipeline_runs.c"
+SLOTS = "csrc/turn/pipeline_slots.c"
+EXECUTE = "csrc/groups/txn/execute.c"
 WAIT_QUEUE = "csrc/waiting/wait_queue.c"
+ALL = ("order-handovers", "order-outages", "order-deadlines")
 
 ORDER_MUTATIONS: dict[str, Mutation] = {
-    "reads-go-backward": Mutation(
-        "a read waits for the newest batch, and its connection's next read does not wait for it",
-        ("order-handovers",),
+    "no-rule": Mutation(
+        "a connection sends a command while an earlier one on its slot is in flight, and nothing asserts otherwise",
+        ALL,
         (
-            (BATCH, ".read = true, .is_counted = true,", ".read = true,"),
-            (BATCH, "    count_pending_command(from, req->vshard);\n    e->deferred_bytes", "e->deferred_bytes"),
-            (BATCH, "b->number > from->last_batch ? b->number : from->last_batch", "UINT64_MAX"),
+            (PIPELINE, "if (!q && !waits_for_rest_of_read(e, c, plain))", "if (!q || !q->first)"),
+            (SLOTS, "    if (q)\n        mark_busy(p, q, s, seq);", "if (q && q->first) mark_busy(p, q, s, seq);"),
+            (SLOTS, "find_or_add_queue(e, c->pipeline, key_slot, to.seq)", "&(slot_queue){0}"),
         ),
     ),
-    "read-sees-later-write": Mutation(
-        "a read that has waited beyond the lease is forwarded behind its connection's later writes",
-        ("order-handovers",),
+    "commands-pass-the-ordered-queue": Mutation(
+        "a command does not wait behind an ordered one on its slot",
+        ALL,
         (
-            (
-                READ,
-                "    answer_read(e, &req);\n",
-                "if (!holds_leader_lease(g) && o->arrival_stamp > b->stamp) forward_to_new_leader(e, g, &req);"
-                "else answer_read(e, &req);",
-            ),
-            (READ, '#include "groups/rows/run.h"', '#include "groups/rows/run.h"\n#include "groups/queues/forward.h"'),
+            (PIPELINE, "return !(q && q->first && q->last->link);", "return true;"),
+            (PIPELINE, "if (!q && !waits_for_rest_of_read", "if ((!q || !q->is_busy) && !waits_for_rest_of_read"),
         ),
     ),
-    "writes-swap": Mutation(
-        "a write from an unproposed batch overtakes a proposed one unnoticed, which is then sent after it",
-        ("order-outages",),
-        (
-            (FORWARD, "if (has_batched_command(from, k->req.vshard))", "if (false)"),
-            (
-                FORWARD,
-                "    if (!g->away.unsent)\n",
-                "origin *from = find_client_origin(e, req->to);"
-                "if (has_batched_command(from, req->vshard)) from->is_overtaken = true;"
-                "if (!g->away.unsent)",
-            ),
-        ),
+    "run-repeats-a-read-before-a-write": Mutation(
+        "a run leaves a read unanswered although a write follows it",
+        ALL,
+        ((EXECUTE, "has_ended = n >= unrepeatable;", "has_ended = true; unrepeatable = 0;"),),
     ),
-    "relayed-during-a-handover": Mutation(
-        "a leader sends a write away while it hands over, keeps the group, and runs the next write first",
-        ("order-outages", "order-deadlines"),
-        ((FORWARD, "if (g->leader && g->leader == e->member)", "if (false)"),),
-    ),
-    "read-passes-proposed-write": Mutation(
-        "a read behind a refused write runs before its connection's earlier write is applied",
+    "run-is-repeated-after-unknown": Mutation(
+        "the commands of a run whose outcome is not known are sent again",
         ("order-deadlines",),
-        ((REFUSAL, "from ? last_proposed_batch_of_client(g, from) : NULL", "NULL"),),
+        ((RUNS, "runs_again = reply_is_refusal(&error) &&", "runs_again = true ||"),),
     ),
-    "overwritten-write-follows-later-ones": Mutation(
-        "a write that a new leader has discarded is sent again after its connection's later commands",
-        ("order-outages",),
-        ((FORWARD, "from->is_overtaken = true;", ";"),),
-    ),
-    "steps-count-as-pending": Mutation(
-        "the commit of a transaction's step lets a forwarded read pass its connection's write",
+    "oldest-command-stays-parked": Mutation(
+        "a command that has waited for its slot is parked behind the replies that wait for it",
         ("order-handovers",),
-        ((BATCH, ".is_counted = from != NULL,", ".is_counted = true,"),),
-    ),
-    "lock-waiter-joins-the-end": Mutation(
-        "a command that leaves a lock's queue is put behind its connection's later ones",
-        ("order-handovers",),
-        (
-            (
-                FORWARD,
-                "away forward_set_newer_aside(group *g)\n{",
-                "away forward_set_newer_aside(group *g) { return (away){0};",
-            ),
-        ),
+        (("csrc/peers/peer.c", "from->has_oldest = true;", ";"),),
     ),
     "stale-leader-says-empty": Mutation(
         "a blocking pop times out on a list whose push a leader without a lease has not applied",

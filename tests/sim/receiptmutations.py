@@ -58,10 +58,4 @@ RECEIPT_MUTATIONS: dict[str, Mutation] = {
         FAILOVER,
         ((LOCKS, "return search.found.form == RECEIPT_REPLY ?", "return false ?"),),
     ),
-    "resent-behind-a-later-write": Mutation(
-        "commands are sent again while earlier ones are still in doubt",
-        (),
-        ((FORWARD, "if (a->doubts || awaits_earlier_replies(e, g) ||", "if (awaits_earlier_replies(e, g) ||"),),
-        f"{SCENARIO}a_write_in_doubt_holds_back_its_clients_next_one",
-    ),
 }

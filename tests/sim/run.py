@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from nodedb_node import marks
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.quorum import INFINITY
+from tests.sim import disturbances
 from tests.sim.checkers import require
 from tests.sim.cluster import Cluster
 from tests.sim.faults import Injector
@@ -167,6 +168,7 @@ def _nothing() -> None:
 def run(spec: Spec, seed: int, steps: int = 0) -> Result:
     """Never raises for a finding: the result says it. steps 0: the spec's own."""
     marks.hits = {}
+    disturbances.begin_run(seed if spec.disturbs else None)
     began = time.perf_counter()
     failure = ""
     one = Run(spec, seed)
@@ -180,7 +182,7 @@ def run(spec: Spec, seed: int, steps: int = 0) -> Result:
     finally:
         one.cluster.close()
         gc.enable()
-    hits, marks.hits = marks.hits, None
+    hits, marks.hits = marks.hits | disturbances.marks_of_run(), None
     world = one.world
     operations = sum(len(h) for workload in one.workloads for h in workload.histories.values())
     undecided = sum(workload.undecided for workload in one.workloads)

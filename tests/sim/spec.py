@@ -102,6 +102,7 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     crash: dict[str, float] = {}
     restart_ms: tuple[int, int] = (20, 2_500)
     fault: tuple[FaultShape, ...] = ()
+    disturbs: bool = False  # queues delay, return and reorder requests without need (disturbances.py)
     quiet: tuple[str, ...] = ()  # faults that may stay away in a short run
 
     def has_fault(self, kind: str) -> bool:

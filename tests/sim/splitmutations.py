@@ -65,12 +65,6 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
         ((FORWARD, " && g->narrowed == get16(prefix + 6)", ""),),
         f"{SCENARIO}a_member_that_has_not_heard_of_a_split_flushes_nothing",
     ),
-    "split-10-sender-does-not-wait": Mutation(
-        "a sender goes on while commands that it sent before the split have no reply",
-        (),
-        ((FORWARD, "(away){.member =", "(away){.term = parent->away.term, .member ="),),
-        f"{SCENARIO}a_sender_waits_for_what_it_sent_before_a_split",
-    ),
     "split-11-waiting-commands-kept": Mutation(
         "commands that wait for a lock are not given back",
         (),

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from tests.sim import disturbances
 from tests.sim import spec as specs
 from tests.sim.run import Result, run
 from tests.sim.spec import Spec
@@ -26,6 +27,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("nodedb_node/raft", "nodedb_node/multiraft", "tests/sim")
 STEPS = (5_000, 60_000)
 KEEP = 0.6
+RUNS_FOR_ALL_MARKS = 24  # so many runs that disturb must reach every mark in C
 FATAL = {"raft-halt"}  # a group that stops is a finding
 
 
@@ -34,6 +36,7 @@ def swarm(minutes: float, seed: int | None, names: Sequence[str]) -> str:
     rng = random.Random(seed if seed is not None else random.SystemRandom().randrange(1 << 32))
     end = time.monotonic() + minutes * 60
     code, began, runs, events = tree(), time.process_time(), 0, 0
+    disturbed_runs = 0
     faults: Counter[str] = Counter()
     hits: Counter[str] = Counter()
     while time.monotonic() < end:
@@ -41,6 +44,7 @@ def swarm(minutes: float, seed: int | None, names: Sequence[str]) -> str:
         steps = rng.randrange(*STEPS)
         result = run(varied(specs.load(name), one), one, steps)
         runs, events = runs + 1, events + result.events
+        disturbed_runs += specs.load(name).disturbs
         faults.update(result.faults)
         hits.update(result.marks)
         if result.failure:
@@ -49,7 +53,12 @@ def swarm(minutes: float, seed: int | None, names: Sequence[str]) -> str:
             return text
     print("faults: " + " ".join(f"{name}={count}" for name, count in sorted(faults.items())))
     print("marks: " + " ".join(f"{name}={count}" for name, count in sorted(hits.items())))
-    print("marks never hit: " + (" ".join(sorted(marks_in_source() - hits.keys() - FATAL)) or "none"))
+    unreached = disturbances.marks_in_source() - hits.keys()
+    print("marks never hit: " + (" ".join(sorted(marks_in_source() - hits.keys() - FATAL | unreached)) or "none"))
+    if unreached and disturbed_runs >= RUNS_FOR_ALL_MARKS:
+        text = f"FOUND on {commit()}: no run has reached {', '.join(sorted(unreached))}"
+        print(text)
+        return text
     took_s = time.process_time() - began
     print(f"no finding on tree {code} ({commit()}): {took_s:.0f} core-seconds, {runs} runs, {events} events")
     return ""

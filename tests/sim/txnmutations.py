@@ -237,11 +237,6 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         SPECS,
         ((TABLE, "lock_keys_add_all(&v->keys, true);", ""),),
     ),
-    "commands-pass-their-own-client": Mutation(
-        "a read passes a lock for which its client's write waits",
-        CONTENTION,
-        ((TABLE, "return !to || !v->first ||", "return true ||"),),
-    ),
     "local-scripts-pass-locks": Mutation(
         "a local script uses a locked key",
         CONTENTION,
@@ -258,12 +253,12 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "commands-pass-transactions": Mutation(
         "a plain command starts before its connection's earlier transaction has ended",
         CONTENTION,
-        ((PIPELINE, "if (p && seq_before(c->head, p->exclusive_end))", "if (false)"),),
+        ((PIPELINE, "if (seq_before(c->head, p->exclusive_end))", "if (false)"),),
     ),
     "transactions-start-together": Mutation(
         "a connection's transactions start in parallel",
         CONTENTION,
-        ((PIPELINE, "if (step->n && (step->is_closed || !is_plain))", "if (false)"),),
+        (("csrc/turn/pipeline_merge.c", "if (step->n && (step->is_closed || !is_plain))", "if (false)"),),
     ),
     "pushes-overtake-writes": Mutation(
         "a push does not wait for its connection's earlier writes",

@@ -30,7 +30,7 @@ FIRST_OPERATION_S = 60.0
 WARM_UP_S = 0.7
 REDIS, ONE_WORKER, FOUR_WORKERS, THREE_NODES = "Redis", "one worker", "four workers", "three nodes"
 QUEUES = ("RQ", "Celery", "Dramatiq", "BullMQ")
-WORKLOADS = ("SET", "pipeline", "MGET", "MSET", "MULTI", "BLMOVE", *QUEUES)
+WORKLOADS = ("SET", "pipeline", "SET-32", "GET-32", "stream", "shared", "MGET", "MSET", "MULTI", "BLMOVE", *QUEUES)
 
 
 @dataclass(frozen=True)

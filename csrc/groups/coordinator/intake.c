@@ -2,6 +2,7 @@
 #include "groups/coordinator/intake.h"
 
 #include "clients/conn.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/coordinator/route.h"
 #include "groups/queues/forward.h"
@@ -133,7 +134,8 @@ static void start_on_route(nd_engine *e, const submission *it)
     list histories = {0};
     dist_txn *s;
     at.expects_reads = shape.may_only_read && !it->needs_locks && optimistic_admits_request(e, it->ask, &histories);
-    switch (txn_route(&shape, &at)) {
+    const bool returns = (it->to->src & SRC_REMOTE) && DISTURBS("coordinator-returns");
+    switch (returns ? ROUTE_RETURN : txn_route(&shape, &at)) {
     case ROUTE_RETURN:
         forward_reply_leadership_lost(e, it->to);
         break;

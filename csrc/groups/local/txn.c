@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/slot.h"
 #include "clients/progress.h"
+#include "engine/disturb.h"
 #include "groups/log/batch.h"
 #include "groups/log/trailer.h"
 #include "groups/coordinator/fan_out.h"
@@ -114,11 +115,10 @@ static void defer_or_forward(nd_engine *e, const txn *t, uint32_t vshard)
 static void enqueue_txn(nd_engine *e, txn *t)
 {
     ND_ASSERT(!t->next && (t->writes || t->tried));
-    if (e->txns->first)
-        e->txns->last->next = t;
-    else
-        e->txns->first = t;
-    e->txns->last = t;
+    txn **link = e->txns->first && !DISTURBS("transactions-reorder") ? &e->txns->last->next : &e->txns->first;
+    t->next = *link;
+    *link = t;
+    e->txns->last = t->next ? e->txns->last : t;
     t->start_ms = (uint32_t)progress_now_ms(e);
     e->gathered_bytes += t->size;
     e->pending++;

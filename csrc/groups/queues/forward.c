@@ -17,6 +17,7 @@
 #include "clients/backpressure.h"
 #include "clients/progress.h"
 #include "clients/turn_time.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
 #include "groups/queues/forward_queue.h"
@@ -96,6 +97,8 @@ static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
 static void submit_locally(nd_engine *e, const vshard_request *req, origin *from)
 {
     const uint64_t busy_ns = e->busy_ns;
+    if (DELAYS(e, "leader-delays", req))
+        return;
     if (req->row->flags & ND_CMD_TXN)
         dispatch_txn_request(e, req);
     else
@@ -336,7 +339,13 @@ void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
     forward_cmd *k = forward_queue_copy(e, req);
     if (!k)
         return;
-    append_unsent(&g->away, k);
+    if (DISTURBS("forwarding-reorders")) {
+        forward_queue_insert(&g->away, NULL, k);
+        g->away.unsent = k;
+        g->away.guests |= is_guest(k);
+    } else {
+        append_unsent(&g->away, k);
+    }
     forward_dispatch(e, g);
 }
 
@@ -385,6 +394,7 @@ static void requeue_command(nd_engine *e, const batch *b, const op *o)
     forward_cmd *k = forward_queue_copy(e, &req);
     if (!k)
         return;
+    MARK("batch-requeued");
     k->start_ms = b->start_ms;
     progress_renew(e, &o->to, &k->start_ms, progress_now_ms(e));
     append_unsent(&vshard_group(e, o->vshard)->away, k); /* a split may have moved the vShard */
@@ -437,7 +447,7 @@ void forward_serve_command(nd_engine *e, const vshard_request *received, const u
         to.end = (uint16_t)(g->last + 1);
     if (same_term && !g->leads && prefix[19] & FORWARD_RELAYED && relay_to_leader(e, g, r, &req))
         return;
-    if (!same_term || !g->leads)
+    if (!same_term || !g->leads || DISTURBS("leader-returns"))
         forward_reply_not_leader(e, &to);
     else if (g->away.first || g->away.declined || !g->lease_us || turn_time_exceeds_budget(e, e->remote_ns) ||
              waits_for_checkpoint(e, req.row, &to))

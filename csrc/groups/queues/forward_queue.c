@@ -2,6 +2,7 @@
 #include "groups/queues/forward_queue.h"
 
 #include "clients/progress.h"
+#include "engine/disturb.h"
 
 void forward_queue_set_state(away *a, forward_cmd *k, enum forward_state state)
 {
@@ -68,6 +69,7 @@ void forward_queue_return(nd_engine *e, group *g, forward_cmd *k)
         free(k);
         return;
     }
+    MARK("forwarded-again");
     forward_queue_set_state(&g->away, k, FORWARD_QUEUED);
     g->away.unsent = g->away.first;
 }
@@ -76,6 +78,7 @@ void forward_queue_begin_doubt(away *a, forward_cmd *k)
 {
     ND_ASSERT(k->tag && !is_guest(k));
     forward_queue_set_state(a, k, FORWARD_IN_DOUBT);
+    MARK("write-in-doubt");
     k->has_question = false;
     a->has_unasked = true;
 }

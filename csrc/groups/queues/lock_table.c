@@ -3,6 +3,7 @@
 
 #include "base/clock.h"
 #include "clients/progress.h"
+#include "engine/disturb.h"
 #include "groups/queues/older_nodes.h"
 
 void locks_init(nd_engine *e)
@@ -211,6 +212,8 @@ static void enqueue_lock_waiter(nd_engine *e, uint32_t at, deferred_cmd *k)
 
 void locks_enqueue(nd_engine *e, uint32_t at, const vshard_request *req)
 {
+    if (DELAYS(e, "lock-delays", req))
+        return;
     deferred_cmd *k = deferred_new(e, req);
     if (k)
         enqueue_lock_waiter(e, at, k);
@@ -238,6 +241,7 @@ static void resume_waiting_commands(nd_engine *e, deferred_cmd *k)
 {
     if (k->req.row->flags & ND_CMD_GROUP_ALL)
         e->locks->barriers[group_number_of_vshard(e, k->req.vshard)] = 0;
+    MARK("lock-waiter-resumes");
     e->locks->resumed = (lock_waits){(uint32_t)k->until, k->req.vshard};
     txn_progress_end_grace(e, k);
     deferred_resubmit_command(e, k);

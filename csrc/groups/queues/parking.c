@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "clients/progress.h"
 #include "clients/window.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/log/trailer.h"
 #include "groups/log/batch.h"
@@ -188,6 +189,7 @@ static void resume_client(nd_engine *e, parked *k)
     e->pending--;
     if (!from)
         return;
+    MARK("parked-client-resumes");
     from->fetch.waits = false;
     if (to.src == SRC_LOCAL)
         conn_resume(e, e->conns[to.conn]);
@@ -287,6 +289,7 @@ static void resume_command(nd_engine *e, parked *k)
 {
     deferred_cmd *c = k->command;
     e->m->commands_parked_now--;
+    MARK("parked-command-resumes");
     e->parking->own -= k->own;
     e->parking->frees -= k->own && c && c->req.row == e->free_row;
     if (c && (k->own || k->resume)) {

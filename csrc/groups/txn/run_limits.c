@@ -4,6 +4,7 @@
 #include "base/ringset.h"
 #include "clients/large_replies.h"
 #include "clients/turn_time.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/engines/cold_fetch.h"
 #include "groups/vshard/noop_writes.h"
@@ -16,6 +17,8 @@ static bool replies_fit(const nd_engine *e, const txn_request *run, const dest *
                         size_t size)
 {
     const size_t share = (size_t)n * COMMAND_REPLY_BYTES + 2 * request_bytes;
+    if (DISTURBS("run-is-cut"))
+        return false;
     if (size <= share)
         return true;
     const bool is_for_peer = to->src != SRC_LOCAL && !(to->src & SRC_REMOTE);

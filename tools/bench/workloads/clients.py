@@ -6,6 +6,7 @@ fork for each job. This file runs in the environment of requirements.txt, so it 
 """
 
 import functools
+import itertools
 import logging
 import mmap
 import multiprocessing
@@ -13,6 +14,7 @@ import multiprocessing.connection
 import os
 import random
 import signal
+import socket
 import sys
 import time
 from collections.abc import Callable
@@ -36,8 +38,8 @@ class Client:
         self.url = f"redis://{HOST}:{port}/0"
         self.redis = redis.Redis(HOST, port)
 
-    def count(self) -> None:
-        self._counters[self.number] += 1
+    def count(self, operations: int = 1) -> None:
+        self._counters[self.number] += operations
 
     def repeat(self, operation: Callable[[], object]) -> None:
         while True:
@@ -71,8 +73,55 @@ def send_pipeline(client: Client) -> None:
     client.repeat(pipeline)
 
 
-def send_mget(client: Client) -> None:
+def encode(*words: str | bytes) -> bytes:
+    parts = [word.encode() if isinstance(word, str) else word for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
+
+
+def stream_commands(client: Client, commands: list[bytes], burst: int, depth: int) -> None:
+    """Sends the commands again and again in bursts, with up to `depth` unanswered, at little cost to the client."""
+    bursts = [b"".join(commands[at : at + burst]) for at in range(0, len(commands) - burst + 1, burst)]
+    unanswered = 0
+    with socket.create_connection((HOST, client.port)) as connection:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        for request in itertools.cycle(bursts):
+            connection.sendall(request)
+            unanswered += burst
+            while unanswered + burst > depth:
+                replies = connection.recv(1 << 16)
+                if not replies or b"-" in replies.replace(b"$-1", b""):
+                    raise RuntimeError(replies)
+                answered = sum(map(replies.count, b"+:$"))
+                unanswered -= answered
+                client.count(answered)
+
+
+def fill_keys(client: Client) -> None:
     client.redis.mset({f"item:{number}": VALUE for number in range(client.number, KEYS, CLIENTS)})
+
+
+def pipeline_sets(client: Client) -> None:
+    stream_commands(client, [encode("SET", key, VALUE) for key in random_keys(KEYS)], 32, 32)
+
+
+def pipeline_gets(client: Client) -> None:
+    fill_keys(client)
+    stream_commands(client, [encode("GET", key) for key in random_keys(KEYS)], 32, 32)
+
+
+def stream_one_key(client: Client) -> None:
+    stream_commands(client, [encode("INCR", "counter")] * 16, 16, 512)
+
+
+def share_connection(client: Client) -> None:
+    """As 200 callers, of which each waits for its reply. A fifth of them write, and some keys are hot."""
+    keys = [f"item:{int(KEYS ** random.random())}" for _ in range(KEYS)]
+    commands = [encode("SET", key, VALUE) if random.random() < 0.2 else encode("GET", key) for key in keys]
+    stream_commands(client, commands, 4, 200)
+
+
+def send_mget(client: Client) -> None:
+    fill_keys(client)
     client.repeat(lambda: client.redis.mget(random_keys(20)))
 
 
@@ -155,6 +204,10 @@ def dramatiq_consumer(client: Client) -> None:
 WORKLOADS: dict[str, list[Callable[[Client], None]]] = {
     "SET": [send_set] * CLIENTS,
     "pipeline": [send_pipeline] * CLIENTS,
+    "SET-32": [pipeline_sets] * CLIENTS,
+    "GET-32": [pipeline_gets] * CLIENTS,
+    "stream": [stream_one_key],
+    "shared": [share_connection],
     "MGET": [send_mget] * CLIENTS,
     "MSET": [send_mset] * CLIENTS,
     "MULTI": [send_multi] * CLIENTS,
