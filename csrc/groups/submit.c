@@ -99,8 +99,10 @@ static void check_and_submit_write(nd_engine *e, const vshard_request *req, orig
     if (req->row->fn == cmd_nd_stage && postpone_step_for_checkpoint(e, req->to))
         return;
     const bool refused = e->refuse >= 0 && (req->row->flags & ND_CMD_DENYOOM);
-    if ((refused || noop_is_likely(e, req->row, req->vshard, req->argc)) && noop_try_without_logging(e, req))
+    if ((refused || noop_is_likely(e, req->row, req->vshard, req->argc)) && noop_try_without_logging(e, req)) {
+        deliver_reply(e, req->to, e->reply.buf, e->reply.len);
         return;
+    }
     if (refused) {
         e->m->overload_refusals++;
         deliver_error(e, req->to, e->texts[e->refuse]);

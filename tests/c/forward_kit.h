@@ -66,6 +66,33 @@ static inline void overwrite_first_entry(nd_engine *e, uint32_t number, uint64_t
     ND_ASSERT(nd_engine_commit(e, &(nd_commit){number, 1, 1}, 1, now_us) >= 0);
 }
 
+/* Node 1 leads group 1, and gets a lock on the key from node 2, which does not hear that it is held. Returns the client
+ * whose transaction that is. */
+static inline client lock_key_at_node_1(cluster *c, const char *key)
+{
+    char other[16], text[64];
+    name_in(2, other);
+    lead(c, 2);
+    lead_group(c, 1, 1);
+    client holder = connect_to(&c->nodes[1]);
+    c->cut[0][1] = true;
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", other, key);
+    say_raw(&holder, text);
+    while (!c->nodes[0].engine->locked_n)
+        go_on(c, &holder, 1);
+    c->cut[0][1] = false;
+    return holder;
+}
+
+/* Returns how many of the group's commands await a reply from another node. */
+static inline uint32_t count_sent(const group *g)
+{
+    uint32_t n = 0;
+    for (const forward_cmd *k = g->away.first; k; k = k->next)
+        n += k->state == FORWARD_SENT;
+    return n;
+}
+
 static inline uint32_t vshard_of(const char *key)
 {
     return nd_vshard_of_key(&(nd_arg){(const uint8_t *)key, strlen(key)});

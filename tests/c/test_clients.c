@@ -6,6 +6,8 @@
 #include "groups/vshard/expiry.h"
 #include "worker_kit.h"
 
+#include "turn/pipeline.h"
+
 #include <errno.h>
 
 #define LARGE_BYTES 8000000
@@ -14,16 +16,18 @@
 
 static uint8_t large[LARGE_BYTES];
 
-/* A key of a group of the first worker. */
-static const char *key_in(uint32_t group)
+/* The n-th key of a group of the first worker. */
+static const char *nth_key_in(uint32_t group, uint32_t n)
 {
     static char key[32];
     for (uint32_t i = 0;; i++) {
         nd_arg arg = {(uint8_t *)key, (uint32_t)sprintf(key, "k%u", i)};
-        if (nd_vshard_of_key(&arg) * GROUPS / ND_VSHARDS == group)
+        if (nd_vshard_of_key(&arg) * GROUPS / ND_VSHARDS == group && n-- == 0)
             return key;
     }
 }
+
+static const char *key_in(uint32_t group) { return nth_key_in(group, 0); }
 
 /* Stops the log, and lets the worker take all that it can of the client's `n` large writes. */
 static void gather_writes(worker *w, client *c, uint32_t n)
@@ -38,7 +42,7 @@ static client write_much(worker *w, uint32_t group, uint32_t n)
 {
     client c = connect_to(w);
     for (uint32_t i = 0; i < n; i++)
-        say(&c, "set", key_in(group), large, sizeof large);
+        say(&c, "set", nth_key_in(group, i), large, sizeof large);
     gather_writes(w, &c, n);
     return c;
 }
@@ -215,7 +219,7 @@ static void expiry_waits_for_the_log_too(void)
     end_both(ws);
 }
 
-/* A read waits for the writes before it, but only so many bytes of them do. */
+/* A read waits for the writes before it, and beyond so many bytes of them, the connection is not read. */
 static void reads_that_wait_have_a_bound_too(void)
 {
     enum { READS = 600, KEY = 60000 };
@@ -229,12 +233,16 @@ static void reads_that_wait_have_a_bound_too(void)
     say(&c, "set", "k", "v", 1);
     for (int i = 0; i < READS; i++)
         say(&c, "get", key, NULL, 0);
-    listen_only(&ws[0], &c);
+    while (ws[0].engine->m->bytes_in < PIPELINE_BYTES_MAX)
+        ND_ASSERT(client_io(&c) || turn_if_called(&ws[0], 2000) || client_io(&c));
+    while (turn_if_called(&ws[0], 0))
+        client_io(&c);
+    ND_ASSERT(ws[0].engine->m->bytes_in < 2 * PIPELINE_BYTES_MAX);
     ws[0].stopped = false;
     ws[0].more = true;
     serve_one(&ws[0], &c, READS + 1);
-    const size_t taken = (32 << 20) / (KEY + 19), told = 5 + taken * 5 + (READS - taken) * 11;
-    ND_ASSERT(c.in_len == told && memcmp(c.in + told - 11, "-OVERLOAD\r\n", 11) == 0);
+    const size_t told = 5 + READS * 5;
+    ND_ASSERT(c.in_len == told);
     say(&c, "get", "k", NULL, 0);
     serve_one(&ws[0], &c, READS + 2);
     ND_ASSERT(memcmp(c.in + told, "$1\r\nv\r\n", 7) == 0);

@@ -39,7 +39,7 @@ static void a_pipeline_keeps_its_order(void)
           a, b, b, a, a);
     listen_only(&ws[0], &c);
     ND_ASSERT(c.in_len == 0 &&
-              nd_engine_pending_count(ws[0].engine) == 5); /* four scripts, and the queue behind them */
+              nd_engine_pending_count(ws[0].engine) == 2); /* one merged transaction, and the queue that it came from */
     ws[0].stopped = false;
     ws[0].more = true;
     expect(ws, &c, ":1\r\n:2\r\n:3\r\n$-1\r\n$1\r\n3\r\n:4\r\n:5\r\n");

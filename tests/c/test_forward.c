@@ -85,7 +85,7 @@ static void who_cannot_reach_the_leader_asks_through_another(void)
     cluster_end(&c);
 }
 
-/* Its leader dies with a pipeline: what was read before a write must not be read again behind it. */
+/* Its leader dies with a pipeline: the reads are sent again, and the write still follows them. */
 static void a_read_does_not_see_what_its_client_wrote_later(void)
 {
     cluster c;
@@ -105,7 +105,7 @@ static void a_read_does_not_see_what_its_client_wrote_later(void)
         connect_lanes(&c, 0, 1, false);
         connect_lanes(&c, 1, 2, false);
         lead(&c, 3);
-        hears(&c, &one, "-DEPOSED\r\n-DEPOSED\r\n-UNKNOWN\r\n$-1\r\n");
+        hears(&c, &one, through ? "$1\r\n1\r\n$1\r\n1\r\n:2\r\n$1\r\n2\r\n" : "$-1\r\n$-1\r\n:1\r\n$1\r\n1\r\n");
         connect_lanes(&c, 0, 1, true);
         connect_lanes(&c, 1, 2, true);
     }
@@ -343,7 +343,7 @@ static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
     say_raw(&one, text);
     one.in_len = 0;
     const uint64_t *claims = &c.nodes[1].engine->m->by_command[nd_cmdtab_by_id(c.nodes[1].tab, 490)->number].runs;
-    for (uint32_t turns = 0; !*claims || !c.nodes[0].engine->groups[1].away.sent; turns++) {
+    for (uint32_t turns = 0; !*claims || !count_sent(&c.nodes[0].engine->groups[1]); turns++) {
         ND_ASSERT(turns < TURNS_MAX);
         client_io(&one);
         carry(&c);
@@ -403,7 +403,7 @@ static void a_lane_that_comes_up_is_told_of_subscribers(void)
     cluster_end(&c);
 }
 
-/* A write waits for the old leader, and a transaction's step has been sent ahead to the new one. */
+/* A write waits for the old leader, and a transaction's step has been sent to the new one. */
 static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
 {
     cluster c;
@@ -415,14 +415,14 @@ static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
     say_raw(&one, "INCR n\r\n");
     go_on(&c, &one, 1);
     group *g = e->groups;
-    while (!g->away.sent)
+    while (!count_sent(g))
         g++;
     lead(&c, 3);
     const dest step = {.src = SRC_LOCAL, .conn = CONN_CALL | 1, .seq = 1};
     forward_enqueue(e, g, &(vshard_request){e->slice_row, g->first, 1, &(nd_arg){(const uint8_t *)"x", 1}, &step});
-    ND_ASSERT(g->away.sent == 1 && g->away.steps_sent == 1);
+    ND_ASSERT(count_sent(g) == 2);
     connect_lanes(&c, 0, broken, false);
-    ND_ASSERT(g->away.sent + g->away.steps_sent == 1 && (g->away.first->req.row == e->slice_row) == (broken == 1));
+    ND_ASSERT(count_sent(g) == 1 && (g->away.first->req.row == e->slice_row) == (broken == 1));
     client_end(&one);
     cluster_end(&c);
 }
@@ -562,7 +562,7 @@ static void a_write_is_not_passed_on_after_its_deadline(const char *request, con
 }
 
 /* After a failed handover, the leader has a new term, and new commands wait for the replies to those of the old one. */
-static void a_command_waits_as_long_as_the_one_before_it_makes_progress(void)
+static void a_command_does_not_wait_for_replies_from_an_earlier_term(void)
 {
     cluster c;
     cluster_start(&c);
@@ -573,26 +573,11 @@ static void a_command_waits_as_long_as_the_one_before_it_makes_progress(void)
     say_raw(&slow, "GET n\r\n");
     while (!nd_engine_awaits_remote(e, 2))
         go_on(&c, &slow, 1);
-    group *g = e->groups;
-    while (!g->away.sent)
-        g++;
     c.cut[0][1] = false;
     lead(&c, 2);
     say_raw(&next, "INCR n\r\n");
-    while (!g->away.first->next)
-        go_on(&c, &next, 1);
-    uint8_t notice[REPLY_PREFIX + 1] = {[12] = 1, [REPLY_PREFIX] = PROGRESS_MADE};
-    put32(notice, g->away.first->id);
-    put32(notice + 4, g->first);
-    put32(notice + 8, ANSWERED);
-    for (uint32_t i = 0; i < 20; i++) {
-        now_us += e->cfg.deadline_ms * 1000 / 4;
-        ND_ASSERT(nd_engine_remote_receive(e, 2, ND_REMOTE_REPLIES, notice, sizeof notice, now_us, 0) >= 0);
-        ND_ASSERT(nd_engine_check_timeouts(e, now_us) >= 0);
-    }
-    connect_lanes(&c, 0, 1, false);
-    connect_lanes(&c, 0, 1, true);
     hears(&c, &next, ":1\r\n");
+    ND_ASSERT(nd_engine_awaits_remote(e, 2));
     client_end(&slow);
     client_end(&next);
     cluster_end(&c);
@@ -660,7 +645,7 @@ int main(void)
     a_write_that_waited_in_a_ring_is_not_passed_on_after_unknown(2000);
     a_damaged_leader_leaves_the_reply_to_its_successor("GET n\r\n", "$-1\r\n");
     a_damaged_leader_leaves_the_reply_to_its_successor("INCR n\r\n", ":1\r\n");
-    a_command_waits_as_long_as_the_one_before_it_makes_progress();
+    a_command_does_not_wait_for_replies_from_an_earlier_term();
     for (uint32_t is_proposed = 0; is_proposed < 2; is_proposed++) {
         a_write_is_not_passed_on_after_its_deadline("INCR n\r\n", "-UNKNOWN\r\n", is_proposed);
         a_write_is_not_passed_on_after_its_deadline("MULTI\r\nINCR n\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n-UNKNOWN\r\n",

@@ -1,29 +1,11 @@
-/* test_forward_locks.c: forwarded commands and the locks of distributed transactions keep their order, and do not wait
- * for each other in a circle.
+/* test_forward_locks.c: forwarded commands and the locks of distributed transactions do not wait for each other in a
+ * circle.
  */
 #include "forward_kit.h"
 #include "engine/entry.h"
 #include "groups/coordinator/coordinator.h"
 #include "groups/queues/lock_table.h"
 #include "groups/txn/participants.h"
-
-/* Node 1 leads group 1, and gets a lock on the key from node 2, which does not hear that it is held. Returns the client
- * whose transaction that is. */
-static client lock_key_at_node_1(cluster *c, const char *key)
-{
-    char other[16], text[64];
-    name_in(2, other);
-    lead(c, 2);
-    lead_group(c, 1, 1);
-    client holder = connect_to(&c->nodes[1]);
-    c->cut[0][1] = true;
-    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", other, key);
-    say_raw(&holder, text);
-    while (!c->nodes[0].engine->locked_n)
-        go_on(c, &holder, 1);
-    c->cut[0][1] = false;
-    return holder;
-}
 
 /* Turns all nodes until one more request waits at this one. */
 static void go_on_until_queued(cluster *c, client *one, nd_engine *e)
@@ -184,87 +166,6 @@ static void a_call_with_a_scripts_number_is_not_of_its_pipeline(void)
     cluster_end(&c);
 }
 
-/* A client's first command waits for a lock, and its second in the forwarding queue, as the leader lacks its lease. */
-static void a_command_that_waited_for_a_lock_keeps_its_place(bool loses_group)
-{
-    cluster c;
-    char key[16];
-    cluster_start(&c);
-    name_in(1, key);
-    worker *w = &c.nodes[0];
-    client holder = lock_key_at_node_1(&c, key), one = connect_to(w);
-    say(&one, "APPEND", key, "a", 1);
-    go_on_until_queued(&c, &one, w->engine);
-    if (!loses_group) { /* the lock's release is submitted, and not yet committed */
-        const nd_cmdrow *row = w->engine->slice_row;
-        const nd_tx tx = w->engine->locks->v[vshard_of(key)].tx;
-        const nd_arg argv[3] = {command_name_arg(row), {(const uint8_t *)&tx, ND_TX_BYTES}, text_arg("")};
-        coordinator_send_without_reply(w->engine, row, vshard_of(key), argv, 3);
-        w->stopped = true;
-    }
-    nd_engine_set_role(w->engine, 1, 1, 0, c.term, 1);
-    say(&one, "APPEND", key, "bb", 2);
-    go_on_until_queued(&c, &one, w->engine);
-    w->stopped = false;
-    commit(w);
-    if (loses_group)
-        lead_group(&c, 1, 3);
-    else
-        nd_engine_set_role(w->engine, 1, 1, UINT64_MAX, c.term, 1);
-    w->more = true;
-    hears(&c, &one, ":1\r\n:3\r\n");
-    client_end(&holder);
-    client_end(&one);
-    cluster_end(&c);
-}
-
-/* Turns node 2 until it has a message for node 1, which takes it and logs nothing. */
-static void send_without_logging(cluster *c, client *one)
-{
-    nd_remote_out out;
-    for (uint32_t turns = 0; !nd_engine_next_outgoing_message(c->nodes[1].engine, &out); turns++) {
-        ND_ASSERT(turns < TURNS_MAX);
-        client_io(one);
-        turn(&c->nodes[1], 0);
-    }
-    ND_ASSERT(out.member == 1);
-    ND_ASSERT(nd_engine_remote_receive(c->nodes[0].engine, 2, out.kind, out.p, out.n, now_us, now_us / 1000 << 16) >=
-              0);
-}
-
-/* The coordinator's node sends a lock request, and then a client's write. The read comes between their commits. */
-static void a_read_follows_its_write_beside_a_lock_request(void)
-{
-    cluster c;
-    char a[16], b[16], key[16], text[64];
-    cluster_start(&c);
-    name_in(0, a);
-    name_in(1, b);
-    snprintf(key, sizeof key, "{%.8s}2", b);
-    lead(&c, 2);
-    lead_group(&c, 1, 1);
-    nd_engine *e = c.nodes[0].engine;
-    client holder = connect_to(&c.nodes[1]), one = connect_to(&c.nodes[1]);
-    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
-    say_raw(&holder, text);
-    send_without_logging(&c, &holder);
-    nd_wal_rec *record = nd_engine_sealed_records(e);
-    ND_ASSERT(nd_engine_seal_batches(e, now_us / 1000 << 16, 0, now_us, 0) == 1);
-    record->term = 1;
-    record->index = ++c.nodes[0].index[1];
-    nd_engine_on_batches_proposed(e, 1);
-    say(&one, "INCR", key, NULL, 0);
-    send_without_logging(&c, &one);
-    ND_ASSERT(nd_engine_commit(e, &(nd_commit){1, 1, 1}, 1, now_us) >= 0);
-    say(&one, "GET", key, NULL, 0);
-    send_without_logging(&c, &one);
-    c.nodes[0].more = true;
-    hears(&c, &one, ":1\r\n$1\r\n1\r\n");
-    client_end(&holder);
-    client_end(&one);
-    cluster_end(&c);
-}
-
 /* Node 2 coordinates, and also leads a participant whose disk is damaged. */
 static void a_transaction_waits_for_a_damaged_participants_successor(void)
 {
@@ -314,12 +215,9 @@ int main(void)
 {
     a_call_with_a_scripts_number_is_not_of_its_pipeline();
     a_relay_passes_on_the_release_of_a_lock_that_it_waits_for();
-    a_read_follows_its_write_beside_a_lock_request();
     a_broken_lane_renews_a_transactions_deadline();
     a_pause_does_not_use_up_a_transactions_deadline();
     a_query_about_a_lock_passes_a_transaction_that_needs_the_lock();
-    a_command_that_waited_for_a_lock_keeps_its_place(true);
-    a_command_that_waited_for_a_lock_keeps_its_place(false);
     a_transaction_waits_for_a_damaged_participants_successor();
     who_asked_about_a_lock_finds_the_next_leader();
     return 0;

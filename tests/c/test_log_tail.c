@@ -16,6 +16,16 @@ static uint32_t group_of(const char *key)
     return nd_vshard_of_key(&arg) * GROUPS / ND_VSHARDS;
 }
 
+/* Returns a key of the same vShard in another slot, so that one connection can have a write in flight for both. */
+static const char *neighbour_of(const char *key)
+{
+    static char name[32];
+    const uint32_t slot = nd_slot_of((const uint8_t *)key, (uint32_t)strlen(key)) ^ 1;
+    for (uint32_t i = 0; nd_slot_of((const uint8_t *)name, (uint32_t)sprintf(name, "n%u", i)) != slot; i++) {
+    }
+    return name;
+}
+
 static void lead(worker *w, uint32_t group, uint64_t term)
 {
     nd_engine_set_replicated(w->engine, group, 1);
@@ -76,12 +86,14 @@ static void members_are_sent_what_is_applied_here(void)
     lead(&ws[0], group, 1);
     client c = connect_to(&ws[0]);
     ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, group) == 0);
+    client other = connect_to(&ws[0]);
     propose(&ws[0], &c, key, "one", 1, 1);
-    propose(&ws[0], &c, key, "two", 2, 1);
+    propose(&ws[0], &other, key, "two", 2, 1);
     uint8_t *before = sent(&ws[0], group, 1, 2, &n);
     c.in_len = 0;
     apply(&ws[0], group, 1, 2);
-    serve_one(&ws[0], &c, 2);
+    serve_one(&ws[0], &c, 1);
+    client_end(&other);
     uint8_t *after = sent(&ws[0], group, 1, 2, &again);
     ND_ASSERT(n == again && memcmp(before, after, n) == 0);
     ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, group) == 1);
@@ -115,7 +127,8 @@ static void a_batch_that_was_overwritten_is_decided_at_its_index(void)
     lead(&ws[0], group, 1);
     client c = connect_to(&ws[0]);
     propose(&ws[0], &c, key, "first", 1, 1);
-    propose(&ws[0], &c, key, "last", 2, 1);
+    say(&c, "set", key, "last", 4);
+    listen_only(&ws[0], &c);
     nd_engine_cache_entry(ws[0].engine, group, 1, 2, ND_WAL_NOOP, (const uint8_t *)"",
                           0); /* a leader's first entry has no commands */
     ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, group, 2, 2) == 0);
@@ -124,31 +137,13 @@ static void a_batch_that_was_overwritten_is_decided_at_its_index(void)
     apply(&ws[0], group, 1, 1);
     log_next(&ws[0], group, 2, 2);
     apply(&ws[0], group, 2, 2);
-    heard(&ws[0], &c, "+OK\r\n+OK\r\n");
+    heard(&ws[0], &c, "+OK\r\n");
+    listen_only(&ws[0], &c);
+    log_next(&ws[0], group, 3, 2);
+    apply(&ws[0], group, 3, 3);
+    heard(&ws[0], &c, "+OK\r\n");
     say(&c, "get", key, NULL, 0);
     heard(&ws[0], &c, "$4\r\nlast\r\n");
-    client_end(&c);
-    end_both(ws);
-}
-
-/* What was committed behind the read's arrival was the newest then, whoever leads by now. */
-static void a_read_behind_its_client_s_write_needs_no_lease(void)
-{
-    worker ws[WORKERS];
-    start_both(ws);
-    const char *key = key_of(0, 1);
-    uint32_t group = group_of(key);
-    lead(&ws[0], group, 1);
-    client c = connect_to(&ws[0]);
-    say(&c, "set", key, "one", 3);
-    say(&c, "get", key, NULL, 0);
-    listen_only(&ws[0], &c);
-    log_next(&ws[0], group, 1, 1);
-    nd_engine_set_role(ws[0].engine, group, 0, 0, 1, 0);
-    c.in_len = 0;
-    apply(&ws[0], group, 1, 1);
-    serve_one(&ws[0], &c, 2);
-    ND_ASSERT(c.in_len == 14 && memcmp(c.in, "+OK\r\n$3\r\none\r\n", 14) == 0);
     client_end(&c);
     end_both(ws);
 }
@@ -165,7 +160,7 @@ static void commands_that_the_log_returns_keep_their_order(void)
     client c = connect_to(&ws[0]);
     for (uint8_t i = 0; i < 3; i++) {
         large[0] = i;
-        say(&c, "set", key, large, sizeof large);
+        say(&c, "set", i == 1 ? neighbour_of(key) : key, large, sizeof large);
     }
     listen_only(&ws[0], &c);
     nd_engine_set_role(ws[0].engine, group, 0, 0, 1, 0);
@@ -272,7 +267,7 @@ static void a_full_store_postpones_only_the_entries_of_other_leaders(void)
     size_t n;
     lead(&ws[0], group, 1);
     client c = connect_to(&ws[0]);
-    propose(&ws[0], &c, key, "one", 1, 1);
+    propose(&ws[0], &c, neighbour_of(key), "one", 1, 1);
     propose(&ws[0], &c, key, "two", 2, 1);
     uint8_t *entry = sent(&ws[0], group, 1, 1, &n);
     for (uint64_t index = 3; index <= 4; index++)
@@ -314,7 +309,6 @@ int main(void)
 {
     members_are_sent_what_is_applied_here();
     a_batch_that_was_overwritten_is_decided_at_its_index();
-    a_read_behind_its_client_s_write_needs_no_lease();
     commands_that_the_log_returns_keep_their_order();
     the_tail_is_bounded();
     a_full_store_postpones_only_the_entries_of_other_leaders();

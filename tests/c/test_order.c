@@ -1,8 +1,7 @@
-/* test_order.c: a connection's commands on one key keep their order, whatever becomes of the batches that hold them.
+/* test_order.c: a connection's commands on one key keep their order, whatever becomes of the request in flight.
  * The nodes do not replicate, so each new leader begins without the key.
  */
 #include "forward_kit.h"
-#include "groups/log/batch.h"
 
 typedef struct scene { /* node 1 leads, and logs only when a test says so */
     cluster nodes;
@@ -61,21 +60,41 @@ static void a_read_is_not_older_than_the_one_before_it(scene *s)
     expect(s, ":1\r\n$1\r\n1\r\n$1\r\n1\r\n");
 }
 
-/* The client's newest write is in another group, so its read waits for a batch without a write of its own. */
-static void a_read_waits_for_an_earlier_read(scene *s)
+static void commands_for_a_busy_slot_form_one_run(scene *s)
 {
-    char key[16], text[32];
     propose_text(s, &s->own, "INCR n\r\n", 1);
-    propose_text(s, &s->other, "INCR n\r\n", 2);
-    name_in(s->group ^ 1, key);
-    snprintf(text, sizeof text, "INCR %s\r\nGET n\r\n", key);
-    propose_text(s, &s->own, text, 1);
+    send_text(s, &s->own, "INCR n\r\nGET n\r\n");
+    send_text(s, &s->own, "INCR {n}2\r\nINCR n\r\n");
+    ND_ASSERT(nd_engine_seal_batches(s->engine, now_us / 1000 << 16, 0, now_us, 0) == 0);
     commit_entry(s, 1);
-    s->group ^= 1;
-    commit_entry(s, 1);
-    send_text(s, &s->own, "GET n\r\n");
+    turn(&s->nodes.nodes[0], 0);
+    propose_entry(s->engine, 2);
     commit_entry(s, 2);
-    expect(s, ":1\r\n:1\r\n$1\r\n2\r\n$1\r\n2\r\n");
+    expect(s, ":1\r\n:2\r\n$1\r\n2\r\n:1\r\n:3\r\n");
+}
+
+static void a_busy_slot_holds_back_no_other(scene *s)
+{
+    char key[16], text[64];
+    propose_text(s, &s->own, "INCR n\r\n", 1);
+    const uint32_t busy_group = s->group;
+    name_in(busy_group ^ 1, key);
+    snprintf(text, sizeof text, "INCR n\r\nINCR %s\r\n", key);
+    propose_text(s, &s->own, text, 1);
+    ND_ASSERT(s->group != busy_group);
+}
+
+static void a_command_on_two_slots_of_a_vshard_waits_for_both(scene *s)
+{
+    char key[16], text[64];
+    const uint32_t neighbour = nd_slot_of((const uint8_t *)"n", 1) ^ 1;
+    for (uint32_t i = 0; nd_slot_of((const uint8_t *)key, (uint32_t)sprintf(key, "k%u", i)) != neighbour; i++) {
+    }
+    propose_text(s, &s->own, "INCR n\r\n", 1);
+    snprintf(text, sizeof text, "MGET %s n\r\n", key);
+    send_text(s, &s->own, text);
+    commit_entry(s, 1);
+    expect(s, ":1\r\n*2\r\n$-1\r\n$1\r\n1\r\n");
 }
 
 static void a_read_does_not_see_a_later_write_after_a_handover(scene *s)
@@ -85,28 +104,7 @@ static void a_read_does_not_see_a_later_write_after_a_handover(scene *s)
     lead(&s->nodes, 2);
     send_text(s, &s->own, "SET n b\r\n");
     commit_entry(s, 1);
-    expect(s, "+OK\r\n$1\r\na\r\n+OK\r\n");
-}
-
-static void a_read_that_arrives_without_a_lease_goes_to_the_next_leader(scene *s)
-{
-    propose_text(s, &s->own, "SET n a\r\n", 1);
-    nd_engine_set_role(s->engine, s->group, 1, 1, s->nodes.term, 1);
-    send_text(s, &s->own, "GET n\r\n");
-    lead(&s->nodes, 2);
-    send_text(s, &s->own, "SET n b\r\n");
-    commit_entry(s, 1);
     expect(s, "+OK\r\n$-1\r\n+OK\r\n");
-}
-
-/* The next leader may have renewed the key's lifetime. */
-static void a_former_leader_expires_no_key_for_a_waiting_read(scene *s)
-{
-    propose_text(s, &s->own, "SET n a PX 500\r\nGET n\r\n", 1);
-    lead(&s->nodes, 2);
-    let_a_second_pass(s);
-    commit_entry(s, 1);
-    expect(s, "+OK\r\n$1\r\na\r\n");
 }
 
 static void a_key_does_not_expire_for_a_read_before_the_write_that_keeps_it(scene *s)
@@ -117,63 +115,52 @@ static void a_key_does_not_expire_for_a_read_before_the_write_that_keeps_it(scen
     expect(s, "+OK\r\n$1\r\na\r\n+OK\r\n$1\r\nb\r\n");
 }
 
-static void each_waiting_read_has_the_time_of_its_arrival(scene *s)
+static void a_transaction_reads_and_writes_at_one_time(scene *s)
 {
-    propose_text(s, &s->own, "SET n a PX 500\r\nGET n\r\n", 1);
+    propose_text(s, &s->own, "MULTI\r\nSET n a PX 500\r\nGET n\r\nSET n b XX\r\nEXEC\r\n", 1);
     let_a_second_pass(s);
-    send_text(s, &s->own, "GET n\r\n");
-    lead(&s->nodes, 2);
     commit_entry(s, 1);
-    expect(s, "+OK\r\n$1\r\na\r\n$-1\r\n");
+    expect(s, "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n$1\r\na\r\n+OK\r\n");
 }
 
-static void a_read_behind_a_refused_write_sees_the_write_before_that(scene *s)
+static void the_commands_of_a_refused_run_go_one_by_one(scene *s)
 {
-    propose_text(s, &s->own, "SET n a\r\n", 1);
-    send_text(s, &s->own, "SET n b\r\nGET n\r\n");
+    send_text(s, &s->own, "APPEND n a\r\nGET n\r\nAPPEND n b\r\n");
     ND_ASSERT(nd_engine_seal_batches(s->engine, now_us / 1000 << 16, 0, now_us, 0) == 1);
-    nd_engine_refuse_sealed(s->engine, ND_TEXT_OVERLOAD);
-    commit_entry(s, 1);
-    expect(s, "+OK\r\n-OVERLOAD\r\n$1\r\na\r\n");
+    nd_engine_refuse_sealed(s->engine, ND_TEXT_NOSPACE);
+    turn(&s->nodes.nodes[0], 0);
+    ND_ASSERT(nd_engine_seal_batches(s->engine, now_us / 1000 << 16, 0, now_us, 0) == 1);
+    nd_engine_refuse_sealed(s->engine, ND_TEXT_NOSPACE);
+    s->nodes.nodes[0].stopped = false;
+    expect(s, "-NOSPACE\r\n$-1\r\n:1\r\n");
 }
 
-static void a_read_does_not_see_a_later_write_after_a_snapshot(scene *s)
+static void a_run_whose_outcome_is_unknown_is_not_repeated(scene *s)
 {
-    propose_text(s, &s->own, "SET n a\r\nGET n\r\n", 1);
+    nd_engine_set_error_text(s->engine, ND_TEXT_UNKNOWN, "UNKNOWN outcome");
+    propose_text(s, &s->own, "APPEND n a\r\nGET n\r\nAPPEND n b\r\n", 1);
     lead(&s->nodes, 2);
-    send_text(s, &s->own, "SET n b\r\n");
+    send_text(s, &s->own, "APPEND n c\r\n");
     nd_engine_snapshot_installed(s->engine, s->group, 5, s->nodes.term);
-    expect(s, "-UNKNOWN\r\n-DEPOSED\r\n+OK\r\n");
+    expect(s, "-UNKNOWN outcome\r\n-TRYAGAIN\r\n-UNKNOWN outcome\r\n:1\r\n");
 }
 
-static void an_overwritten_write_does_not_follow_a_forwarded_one(scene *s)
+static void an_overwritten_write_goes_before_later_commands(scene *s)
 {
     propose_text(s, &s->own, "APPEND n a\r\n", 1);
     lead(&s->nodes, 2);
     send_text(s, &s->own, "APPEND n bb\r\n");
     overwrite_first_entry(s->engine, s->group, s->nodes.term);
-    expect(s, "-DEPOSED\r\n:2\r\n");
+    expect(s, ":1\r\n:3\r\n");
 }
 
-static void an_overwritten_write_does_not_follow_one_from_the_next_batch(scene *s)
+static void an_overwritten_run_goes_before_later_commands(scene *s)
 {
-    propose_text(s, &s->own, "APPEND n a\r\n", 1);
-    send_text(s, &s->own, "APPEND n bb\r\n");
-    lead(&s->nodes, 2);
-    ND_ASSERT(commit_some(&s->nodes.nodes[0]) == 0);
-    overwrite_first_entry(s->engine, s->group, s->nodes.term);
-    expect(s, "-DEPOSED\r\n:2\r\n");
-}
-
-static void overwritten_commands_go_before_those_that_still_wait(scene *s)
-{
-    propose_text(s, &s->own, "APPEND n a\r\nGET n\r\n", 1);
-    propose_text(s, &s->own, "APPEND n b\r\n", 2);
+    propose_text(s, &s->own, "APPEND n a\r\nGET n\r\nAPPEND n b\r\n", 1);
     send_text(s, &s->own, "APPEND n c\r\n");
     lead(&s->nodes, 2);
     send_text(s, &s->own, "GET n\r\n");
     overwrite_first_entry(s->engine, s->group, s->nodes.term);
-    ND_ASSERT(commit_some(&s->nodes.nodes[0]) == 0);
     expect(s, ":1\r\n$1\r\na\r\n:2\r\n:3\r\n$3\r\nabc\r\n");
 }
 
@@ -199,10 +186,9 @@ static void decline_first_batch(scene *s)
     nd_engine_on_batches_proposed(s->engine, 1);
 }
 
-static void a_declined_batch_stays_before_the_next_one(scene *s)
+static void a_declined_write_stays_before_the_next_one(scene *s)
 {
     send_text(s, &s->own, "APPEND n a\r\n");
-    seal_open_batch(vshard_group(s->engine, vshard_of("n"))); /* as when it is full */
     send_text(s, &s->own, "APPEND n bb\r\n");
     decline_first_batch(s);
     nd_engine_set_role(s->engine, s->group, 1, UINT64_MAX, s->nodes.term, 1);
@@ -230,18 +216,17 @@ static void run_test(void (*test)(scene *))
 int main(void)
 {
     run_test(a_read_is_not_older_than_the_one_before_it);
-    run_test(a_read_waits_for_an_earlier_read);
+    run_test(commands_for_a_busy_slot_form_one_run);
+    run_test(a_busy_slot_holds_back_no_other);
+    run_test(a_command_on_two_slots_of_a_vshard_waits_for_both);
     run_test(a_read_does_not_see_a_later_write_after_a_handover);
-    run_test(a_read_that_arrives_without_a_lease_goes_to_the_next_leader);
-    run_test(a_former_leader_expires_no_key_for_a_waiting_read);
     run_test(a_key_does_not_expire_for_a_read_before_the_write_that_keeps_it);
-    run_test(each_waiting_read_has_the_time_of_its_arrival);
-    run_test(a_read_behind_a_refused_write_sees_the_write_before_that);
-    run_test(a_read_does_not_see_a_later_write_after_a_snapshot);
-    run_test(an_overwritten_write_does_not_follow_a_forwarded_one);
-    run_test(an_overwritten_write_does_not_follow_one_from_the_next_batch);
-    run_test(overwritten_commands_go_before_those_that_still_wait);
+    run_test(a_transaction_reads_and_writes_at_one_time);
+    run_test(the_commands_of_a_refused_run_go_one_by_one);
+    run_test(a_run_whose_outcome_is_unknown_is_not_repeated);
+    run_test(an_overwritten_write_goes_before_later_commands);
+    run_test(an_overwritten_run_goes_before_later_commands);
     run_test(a_failed_handover_keeps_the_order);
-    run_test(a_declined_batch_stays_before_the_next_one);
+    run_test(a_declined_write_stays_before_the_next_one);
     return 0;
 }

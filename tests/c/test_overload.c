@@ -97,6 +97,17 @@ static void writes_outlast_their_deadline_in_a_log_that_moves(uint32_t owner, ui
     end_all(ws, cs, N);
 }
 
+/* Returns the key itself for n = 0, and otherwise one of its group, in a slot that depends on n. */
+static const char *key_beside(const char *key, uint32_t n)
+{
+    static char name[48];
+    const uint32_t slot = nd_slot_of((const uint8_t *)key, (uint32_t)strlen(key)) ^ n;
+    for (uint32_t i = 0; n; i++)
+        if (nd_slot_of((const uint8_t *)name, (uint32_t)sprintf(name, "%s-%u", key, i)) == slot)
+            return name;
+    return key;
+}
+
 static void batches_wait_before_raft_would_refuse_them(void)
 {
     enum { N = 40 };
@@ -106,8 +117,8 @@ static void batches_wait_before_raft_would_refuse_them(void)
     start_stopped(ws);
     gather_bytes_max = 32 << 20;
     client c = connect_to(&ws[0]);
-    for (int i = 0; i < N; i++)
-        say(&c, "set", keys[0][0], value, sizeof value);
+    for (uint32_t i = 0; i < N; i++)
+        say(&c, "set", key_beside(keys[0][0], i), value, sizeof value);
     send_all(ws, &c);
     while (propose(&ws[0], &group))
         proposed++;
@@ -169,8 +180,8 @@ static void start_bulk_loads(worker *ws, client *cs, uint32_t n)
     admit_bytes_min = 0;
     connect_all(ws, cs, n);
     for (uint32_t i = 0; i < n; i++) {
-        for (int k = 0; k < BULK; k++)
-            say(&cs[i], "append", keys[0][i], value, 1000);
+        for (uint32_t k = 0; k < BULK; k++)
+            say(&cs[i], "append", key_beside(keys[0][i], k), value, 1000);
         send_all(ws, &cs[i]);
     }
 }

@@ -212,7 +212,7 @@ static void a_read_is_not_repeated_behind_a_later_write(void)
 {
     begin();
     fail_under(LOGGED_AND_KILLED, "GET n\r\nINCR n\r\nGET n\r\n");
-    expect("-DEPOSED\r\n:1\r\n$1\r\n1\r\n");
+    expect("$-1\r\n:1\r\n$1\r\n1\r\n");
     end();
 }
 
@@ -313,7 +313,7 @@ static void a_script_is_not_repeated_behind_a_later_one(void)
     c.cut[OLD][SENDER] = true;
     submit_request(distributed_scripts("get", 2));
     fail_under(LOGGED_AND_KILLED, distributed_scripts("incr", 1));
-    expect("-DEPOSED\r\n-DEPOSED\r\n:1\r\n");
+    expect("$-1\r\n$-1\r\n:1\r\n");
     end();
 }
 

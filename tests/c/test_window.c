@@ -93,6 +93,45 @@ static void reads_behind_the_write_of_a_large_value(uint32_t owner)
     end_both(ws);
 }
 
+/* Each key's commands form a run, whose replies are too large for one. */
+static void runs_with_large_replies(uint32_t owner, const char *between)
+{
+    worker ws[WORKERS];
+    start_with_small_output(ws);
+    client c = connect_to(&ws[0]);
+    store(ws, &c, owner, COUNT);
+    for (uint32_t i = 0; i < COUNT; i++) {
+        say(&c, "append", key_of(owner, i), "", 0);
+        say(&c, between, key_of(owner, i), NULL, 0);
+        say(&c, "del", key_of(owner, i), NULL, 0);
+    }
+    write_only(ws, &c);
+    serve(ws, &c, 1, 3 * COUNT);
+    ND_ASSERT(c.in_len == (size_t)COUNT * (strlen(":1048576\r\n") + REPLY + strlen(":1\r\n")));
+    client_end(&c);
+    end_both(ws);
+}
+
+/* The first read waits for its slot, while the replies to the later ones fill the window. */
+static void a_read_that_was_passed_is_not_parked_for_ever(void)
+{
+    worker ws[WORKERS];
+    start_with_small_output(ws);
+    client c = connect_to(&ws[0]);
+    store(ws, &c, 1, COUNT);
+    ws[1].stopped = true;
+    say(&c, "set", key_of(1, 0), value, VALUE);
+    for (uint32_t i = 0; i < COUNT; i++)
+        say(&c, "get", key_of(1, i), NULL, 0);
+    write_only(ws, &c);
+    ws[1].stopped = false;
+    ws[1].more = true;
+    serve(ws, &c, 1, COUNT + 1);
+    ND_ASSERT(c.in_len == strlen("+OK\r\n") + (size_t)COUNT * REPLY);
+    client_end(&c);
+    end_both(ws);
+}
+
 /* What waited for it is forgotten, and who gets its place is served. */
 static void a_client_leaves_with_commands_waiting(void)
 {
@@ -251,6 +290,11 @@ int main(void)
     a_pipeline_of_reads(1);
     a_pipeline_of_writes_that_answer_values(1);
     reads_behind_the_write_of_a_large_value(0);
+    for (uint32_t owner = 0; owner < WORKERS; owner++) {
+        runs_with_large_replies(owner, "get");
+        runs_with_large_replies(owner, "getdel");
+    }
+    a_read_that_was_passed_is_not_parked_for_ever();
     a_client_leaves_with_commands_waiting();
     return 0;
 }

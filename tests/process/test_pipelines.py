@@ -104,6 +104,14 @@ def test_operations_share_appends(node, link, name):
     assert node.metric("wal_appends_total") - before < 100
 
 
+@pytest.mark.parametrize("worker", [0, 1])
+def test_large_replies_on_one_key_may_exceed_the_output_limit_together(link, worker):
+    key, value = key_at(worker, "large"), b"v" * (2 << 20)
+    link.run(b"SET", key.encode(), value)
+    replies = run(link, [("EXPIRE", key, 3600), ("GET", key)] * 16)
+    assert [len(reply) > len(value) for reply in replies[1::2]] == [True] * 16
+
+
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_a_pipeline_replies_as_single_commands_do(link, protocol):
     rng, commands = random.Random(protocol), []

@@ -172,12 +172,19 @@ static void run_read_only(nd_engine *e, const txn *t)
     }
 }
 
+/* Returns true if a connection's run was returned for its length, or begins with commands that need no log. */
+static bool answer_run_at_once(nd_engine *e, const txn *t)
+{
+    return ((t->writes || e->colds->used) && run_return_if_too_long(e, &t->ask, &t->to)) ||
+           (t->writes && txn_answer_run_without_log(e, &t->ask, &t->to));
+}
+
 void txn_submit(nd_engine *e, const txn_request *ask, const dest *to)
 {
     txn *t = txn_from_request(e, ask, to);
     const char *error = txn_find_groups_and_size(e, t);
     const bool starts = !error && t->away == ND_VSHARD_NONE && t->locked == ND_VSHARD_NONE;
-    if (starts && ask->is_run && (t->writes || e->colds->used) && run_return_if_too_long(e, &t->ask, to)) {
+    if (starts && ask->is_run && answer_run_at_once(e, t)) {
         free_txn(t);
         return;
     }
@@ -559,6 +566,8 @@ void txns_apply(nd_engine *e, batch *b)
         e->groups[x->group].part = x;
         x->done = x->before;
     }
+    const uint64_t stamp = e->stamp;
+    e->stamp = (uint64_t)b->now_ms << 16; /* or a key could expire for a read, and still exist for the next write */
     while (b->txns && !e->fatal) {
         txn *t = b->txns;
         b->txns = t->next;
@@ -568,6 +577,7 @@ void txns_apply(nd_engine *e, batch *b)
             txn_run(e, &t->ask, &t->to);
         finish_txn(e, t);
     }
+    e->stamp = stamp;
     for (batch *x = b; x; x = x->beside)
         e->groups[x->group].part = NULL;
 }

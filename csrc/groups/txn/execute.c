@@ -15,6 +15,7 @@
 #include "groups/txn/participants.h"
 #include "groups/txn/run_limits.h"
 #include "groups/txn/timing.h"
+#include "groups/vshard/noop_writes.h"
 #include "groups/vshard/write.h"
 #include "groups/rows/watch.h"
 
@@ -144,6 +145,8 @@ static void execute_run(nd_engine *e, const txn_request *ask, const dest *to, nd
             continue;
         }
         run_single_command(e, &c, r);
+        if (c.row->flags & ND_CMD_WRITE)
+            noop_record_outcome(e, c.row, c.vshard, c.argc);
         const bool fits = run_has_room_for_read(e, ask, to, r->len);
         if (fits && !turn_time_exceeds_budget(e, e->busy_ns - busy_ns))
             continue;
@@ -183,6 +186,42 @@ void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to)
     }
     timing_end_transaction(e, &start, ask, true);
     e->clients->served = NULL;
+}
+
+/* Returns false if the command needs the log, or the lease has ended. Otherwise its reply is in e->reply. */
+static bool try_without_log(nd_engine *e, const command *c, const dest *to)
+{
+    if (c->row->flags & ND_CMD_WRITE)
+        return noop_is_likely(e, c->row, c->vshard, c->argc) &&
+               noop_try_without_logging(e, &(vshard_request){c->row, c->vshard, c->argc, c->argv, to});
+    e->reply.len = 0;
+    e->m->commands_read++;
+    count_group_command(e, c->vshard);
+    return run_read_under_lease(e, replicated_group_of(e, c->vshard), c->row, c->vshard, c->argv, c->argc, &e->reply);
+}
+
+bool txn_answer_run_without_log(nd_engine *e, const txn_request *ask, const dest *to)
+{
+    const dest *served = e->clients->served;
+    const uint64_t busy_ns = e->busy_ns;
+    nd_reply *r = &e->txns->part;
+    command c;
+    r->len = 0;
+    nd_reply_array(r, ask->n);
+    const size_t empty = r->len;
+    e->reply.resp = to->resp;
+    e->clients->served = to;
+    for (size_t at = 0; next_command(e, ask, &at, &c) && !turn_time_exceeds_budget(e, e->busy_ns - busy_ns);) {
+        const bool is_read = !(c.row->flags & ND_CMD_WRITE);
+        if ((is_read && r->len == empty) || !try_without_log(e, &c, to) ||
+            (is_read && !run_has_room_for_read(e, ask, to, r->len + e->reply.len)))
+            break;
+        nd_reply_raw(r, e->reply.buf, e->reply.len);
+    }
+    e->clients->served = served;
+    if (r->len > empty)
+        deliver_reply(e, to, r->buf, r->len);
+    return r->len > empty;
 }
 
 void txn_run(nd_engine *e, const txn_request *ask, const dest *to)

@@ -59,6 +59,9 @@ bool watches_are_unchanged(nd_engine *e, const txn_request *ask, int64_t now_ms)
 void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to);
 /* Runs the transaction's commands with txn_run_commands, and sends the reply to the client. Used by txn.c. */
 void txn_run(nd_engine *e, const txn_request *ask, const dest *to);
+/* Answers the first commands of a connection's run, as far as they change nothing (vshard/noop_writes.h). Returns false
+ * unless the first is such a write. Its client sends the others again. */
+bool txn_answer_run_without_log(nd_engine *e, const txn_request *ask, const dest *to);
 /* Applies the writes that a speculative run recorded, and then sends the reply that the run produced. */
 void txn_run_effects(nd_engine *e, txn *t);
 txn_request

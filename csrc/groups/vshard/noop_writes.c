@@ -61,6 +61,5 @@ bool noop_try_without_logging(nd_engine *e, const vshard_request *req)
         notify_after_write(e, req->row, req->vshard, req->argv, req->argc, now_ms, e->reply.buf, false);
     e->m->commands_noop++;
     count_group_command(e, req->vshard);
-    deliver_reply(e, req->to, e->reply.buf, e->reply.len);
     return true;
 }

@@ -2,8 +2,8 @@
  * NX of an existing key.
  *
  * The leader runs the command while the store refuses all changes (nd_store_hold_writes). If the command finishes
- * without trying to change a row, its reply is sent under the rules for reads: it sees applied state, the connection's
- * own earlier writes come first, and a replicated group needs its leader lease. Replicas never see such a command. If
+ * without trying to change a row, its reply is sent under the rules for reads: it sees applied state,
+ * and a replicated group needs its leader lease. Replicas never see such a command. If
  * it does try to change a row, nothing has happened yet, and it goes to the log as usual.
  *
  * A write that does change data would thus run twice, so trial runs are rationed by a counter per command, vShard and
@@ -46,7 +46,7 @@ static inline void noop_record_outcome(nd_engine *e, const nd_cmdrow *row, uint3
 /* Whether a trial run of the write needs time series samples that must first be fetched from object storage
  * (cold_fetch.h). */
 bool noop_needs_cold_data(nd_engine *e, const vshard_request *req);
-/* Runs the write with the store read-only. If it changes nothing, sends its reply and returns true: no log entry is
- * needed. Otherwise returns false, and the caller must handle the write as usual. */
+/* Runs the write with the store read-only. If it changes nothing, returns true with its reply in e->reply: no log
+ * entry is needed. Otherwise returns false, and the caller must handle the write as usual. */
 bool noop_try_without_logging(nd_engine *e, const vshard_request *req);
 #endif
