@@ -9,8 +9,8 @@ import pytest
 
 from nodedb_node.raft import reads
 from tests.seeds import SEED
+from tests.sim import disturbances, swarm
 from tests.sim import spec as specs
-from tests.sim import swarm
 from tests.sim.mutant import edited
 from tests.sim.mutations import MUTATIONS
 from tests.sim.run import Result, run
@@ -41,8 +41,10 @@ def test_a_run_of_every_spec(name: str) -> None:
 @pytest.mark.parametrize("name", ORDER_SPECS)
 @pytest.mark.parametrize("seed", range(SEED, SEED + 8))
 def test_a_short_swarm_of_pipelines(name: str, seed: int) -> None:
-    print(f"python -m tests.sim --spec {name} --seed {seed} --steps {ORDER_STEPS} --varied")
-    assert not run(varied(specs.load(name), seed), seed, ORDER_STEPS).failure
+    """In a process of its own, which loads the C core whose queues are disturbed."""
+    command = [sys.executable, "-m", "tests.sim", f"--spec={name}", f"--seed={seed}", f"--steps={ORDER_STEPS}", "--varied"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"{' '.join(command)}\n{done.stdout}{done.stderr}"
 
 
 @pytest.mark.slow
@@ -117,6 +119,7 @@ def test_every_mutation_fits_the_code() -> None:
 @pytest.mark.slow
 def test_marks_are_found_in_the_source() -> None:
     assert {"raft-truncate", "multi-lane-silent", "raft-drop-ack-of-old-term"} <= marks_in_source()
+    assert {"leader-delays", "leader-returns", "write-in-doubt"} <= disturbances.marks_in_source()
 
 
 @pytest.mark.slow
