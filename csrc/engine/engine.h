@@ -240,7 +240,7 @@ struct nd_engine {
     uint32_t locked_n; /* number of vShards that are locked or have a queue (groups/txn/locks.h); almost always 0 */
     struct watch_table *watched;
     struct txn_state *txns;
-    struct nd_slab *pipeline_slab; /* the operations and slot queues of all connections (turn/pipeline.h) */
+    struct pipelines *pipelines;
     struct locks *locks;
     struct receipts *receipts;
     struct question_list *questions;

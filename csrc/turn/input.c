@@ -5,7 +5,6 @@
 #include <string.h>
 #include <sys/socket.h>
 
-#include "base/slot.h"
 #include "channels/monitor.h"
 #include "channels/tracking.h"
 #include "clients/admission.h"
@@ -22,12 +21,12 @@
 #include "turn/events.h"
 #include "turn/front.h"
 #include "turn/listener.h"
+#include "turn/lookahead.h"
 #include "turn/multi.h"
 #include "turn/pipeline.h"
 #include "waiting/blocking.h"
 
 #define IN_KEEP 16384        /* an idle connection keeps no larger input buffer than this */
-#define LOOK_AHEAD 16        /* how many pipelined commands have their rows prefetched together */
 #define DISCARD_READS_MAX 16 /* most reads per turn from a client whose input is discarded */
 
 /* Whether the scanned command, of this size, must wait for admission. */
@@ -110,67 +109,13 @@ static bool may_process_input(nd_engine *e, conn *c)
     return may_dispatch(e, c) && !(__builtin_expect(c->tracker != NULL, 0) && tracking_delays_input(e, c));
 }
 
-/* Parses a header such as "*12\r\n" or "$12\r\n" at *at, of at most 5 digits. Returns -1 for anything else. */
-static int64_t peek_number(const uint8_t *p, size_t n, size_t *at, uint8_t kind)
-{
-    size_t i = *at;
-    if (i >= n || p[i++] != kind)
-        return -1;
-    int64_t value = 0;
-    size_t first = i;
-    for (; i < n && i - first < 5 && p[i] >= '0' && p[i] <= '9'; i++)
-        value = value * 10 + (p[i] - '0');
-    if (i == first || i + 1 >= n || p[i] != '\r')
-        return -1;
-    *at = i + 2;
-    return value;
-}
-
-/* Finds the first argument of the command at *at, and advances *at. Returns false unless the command is short and
- * complete. */
-static bool peek_key(uint8_t *p, size_t n, size_t *at, nd_arg *key)
-{
-    int64_t argc = peek_number(p, n, at, '*');
-    if (argc < 2 || argc > 8)
-        return false;
-    for (int64_t i = 0; i < argc; i++) {
-        int64_t len = peek_number(p, n, at, '$');
-        if (len < 0 || *at + (size_t)len + 2 > n)
-            return false;
-        if (i == 1)
-            *key = (nd_arg){p + *at, (uint32_t)len};
-        *at += (size_t)len + 2;
-    }
-    return true;
-}
-
-/* Prefetches the rows of the next pipelined commands into the CPU cache, as a miss is most of a GET's cost. It
- * assumes that the first argument is the key. Returns the number of commands seen. */
-static uint32_t prefetch_rows(nd_engine *e, uint8_t *p, size_t n)
-{
-    uint32_t seen = 0;
-    nd_arg key[LOOK_AHEAD];
-    for (size_t at = 0; seen < LOOK_AHEAD && peek_key(p, n, &at, &key[seen]);)
-        seen++;
-    if (seen < 2)
-        return seen; /* a single command gains nothing from a prefetch */
-    nd_prefetch_list rows;
-    rows.n = 0;
-    for (uint32_t i = 0; i < seen; i++) {
-        const uint32_t vshard = nd_vshard_of_slot(nd_slot_of(key[i].ptr, key[i].len));
-        if (nd_routing_table_lookup(e->page, vshard).here == e->cfg.self + 1)
-            nd_store_list_for_prefetch(e->store, &rows, vshard, ND_TYPE_STRING, &key[i]);
-    }
-    nd_store_prefetch_list(&rows);
-    return seen;
-}
-
 /* Parses and dispatches the commands in p[0..n). Returns the number of bytes consumed. */
 static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
 {
     size_t at = 0;
     const dest self = {.conn = c->idx, .gen = c->origin.gen, .src = SRC_LOCAL};
     pipeline_free_if_idle(e, c);
+    lookahead_begin_read(&e->pipelines->ahead);
     e->clients->served = &self;
     uint32_t prefetched = 0; /* prefetched commands that are not dispatched yet */
     const uint64_t busy_ns = e->busy_ns;
@@ -181,7 +126,7 @@ static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
         }
         if (prefetched == 0 && !c->writes && !c->db &&
             !nd_resp_has_partial_command(&c->scan)) /* keys of other databases are longer */
-            prefetched = prefetch_rows(e, p + at, n - at);
+            prefetched = lookahead_prefetch_rows(e, p + at, n - at);
         prefetched -= prefetched > 0;
         int64_t used = nd_resp_scan(&c->scan, p + at, n - at);
         if (used == 0)

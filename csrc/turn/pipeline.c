@@ -96,10 +96,11 @@ static bool may_overtake_queue(const nd_engine *e, const conn *c, const plain_co
 /* Whether a command for a free slot waits for the rest of its read, which may bring more for that slot. */
 static bool waits_for_rest_of_read(const nd_engine *e, const conn *c, const plain_command *plain)
 {
-    const bool follows_others = c->pipeline->ready_first != NULL;
-    if (plain->is_instant) /* the connection must not wait for the disk while it has commands to send */
-        return follows_others && e->probes;
-    return (e->rest_n || follows_others) && !c->waiting && !c->solo && c->scan.pos <= GATHERED_BYTES_MAX;
+    if (e->probes && c->pipeline->ready_first) /* the input must not wait for the disk before those are sent */
+        return true;
+    if (plain->is_instant || !e->rest_n || c->waiting || c->solo || c->scan.pos > GATHERED_BYTES_MAX)
+        return false;
+    return plain->cmd.row->key_first != 1 || lookahead_slot_may_recur(e, &e->pipelines->ahead, plain->key_slot);
 }
 
 static void wait_in_slot_queue(conn *c, operation *o)

@@ -29,12 +29,21 @@
  */
 #ifndef ND_PIPELINE_H
 #define ND_PIPELINE_H
+#include "base/slab.h"
 #include "clients/conn.h"
 #include "groups/requests/encoding.h"
 #include "groups/scripts/call.h"
+#include "turn/lookahead.h"
 
 #define PIPELINE_BYTES_MAX 1048576 /* a connection with larger queues is not read */
 #define ALL_SLOTS ND_SLOTS         /* in place of a key slot, for a request that occupies all */
+
+typedef struct pipelines { /* what a worker's connections share */
+    nd_slab operations;
+    struct slot_queue *spare_queues;
+    uint32_t spare_n;
+    lookahead ahead;
+} pipelines;
 
 void pipelines_init(nd_engine *e);
 void pipelines_free(nd_engine *e);

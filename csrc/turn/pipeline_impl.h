@@ -1,7 +1,6 @@
 /* pipeline_impl.h: the queues that the files of pipeline.h share. */
 #ifndef ND_PIPELINE_IMPL_H
 #define ND_PIPELINE_IMPL_H
-#include "base/slab.h"
 #include "turn/pipeline.h"
 
 #define PIPELINE_BUCKETS 256

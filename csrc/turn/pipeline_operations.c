@@ -11,7 +11,7 @@ static const char INTERRUPTED[] = "TRYAGAIN an earlier command of this pipeline 
 
 operation *operation_new(nd_engine *e, enum operation_kind kind, uint32_t traits, size_t more)
 {
-    operation *o = nd_slab_alloc(e->pipeline_slab, sizeof *o + more);
+    operation *o = nd_slab_alloc(&e->pipelines->operations, sizeof *o + more);
     ND_ASSERT(o);
     o->next = o->slot_next = NULL;
     o->link = NULL;
@@ -77,7 +77,7 @@ void operation_remove(nd_engine *e, conn *c, operation *o)
     e->pending -= !c->pipeline_bytes;
 }
 
-void operation_free(nd_engine *e, operation *o) { nd_slab_free(e->pipeline_slab, o, o->size); }
+void operation_free(nd_engine *e, operation *o) { nd_slab_free(&e->pipelines->operations, o, o->size); }
 
 /* ---- answering ---- */
 

@@ -6,6 +6,7 @@
 #include "turn/front.h"
 #include "turn/pipeline_impl.h"
 
+#define SPARE_QUEUES_MAX 4096
 #define SOME_SLOTS (ALL_SLOTS + 1) /* in place of a key slot, for a merged transaction of plain commands */
 
 /* ---- the queues of the slots ---- */
@@ -18,14 +19,26 @@ slot_queue *slot_queue_find(const pipeline *p, uint32_t key_slot)
     return q;
 }
 
+static slot_queue *allocate_queue(pipelines *all)
+{
+    slot_queue *q = all->spare_queues;
+    if (!q) {
+        q = malloc(sizeof *q);
+        ND_ASSERT(q);
+        return q;
+    }
+    all->spare_queues = q->bucket_next;
+    all->spare_n--;
+    return q;
+}
+
 static slot_queue *find_or_add_queue(nd_engine *e, pipeline *p, uint32_t key_slot, uint32_t seq)
 {
     slot_queue *q = slot_queue_find(p, key_slot);
     if (q)
         return q;
     slot_queue **bucket = &p->buckets[key_slot % PIPELINE_BUCKETS];
-    q = nd_slab_alloc(e->pipeline_slab, sizeof *q);
-    ND_ASSERT(q);
+    q = allocate_queue(e->pipelines);
     *q = (slot_queue){.bucket_next = *bucket,
                       .bucket_link = bucket,
                       .key_slot = key_slot,
@@ -41,7 +54,13 @@ static void free_queue(nd_engine *e, slot_queue *q)
     *q->bucket_link = q->bucket_next;
     if (q->bucket_next)
         q->bucket_next->bucket_link = q->bucket_link;
-    nd_slab_free(e->pipeline_slab, q, sizeof *q);
+    if (e->pipelines->spare_n == SPARE_QUEUES_MAX) {
+        free(q);
+        return;
+    }
+    q->bucket_next = e->pipelines->spare_queues;
+    e->pipelines->spare_queues = q;
+    e->pipelines->spare_n++;
 }
 
 static void set_ready(pipeline *p, slot_queue *q, bool is_ready)
@@ -199,14 +218,17 @@ void pipeline_free(nd_engine *e, conn *c)
 
 void pipelines_init(nd_engine *e)
 {
-    e->pipeline_slab = malloc(sizeof *e->pipeline_slab);
-    ND_ASSERT(e->pipeline_slab);
-    nd_slab_init(e->pipeline_slab);
+    e->pipelines = calloc(1, sizeof *e->pipelines);
+    ND_ASSERT(e->pipelines);
+    nd_slab_init(&e->pipelines->operations);
 }
 
 void pipelines_free(nd_engine *e)
 {
-    ND_ASSERT(e->pipeline_slab->bytes_used == 0); /* the leak checker does not look into a slab */
-    nd_slab_destroy(e->pipeline_slab);
-    free(e->pipeline_slab);
+    pipelines *all = e->pipelines;
+    while (all->spare_queues)
+        free(allocate_queue(all));
+    ND_ASSERT(all->operations.bytes_used == 0); /* the leak checker does not look into a slab */
+    nd_slab_destroy(&all->operations);
+    free(all);
 }

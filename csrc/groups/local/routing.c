@@ -134,11 +134,18 @@ const char *txn_find_groups_and_size(nd_engine *e, txn *t)
     command c;
     const char *error = NULL;
     t->size = 0;
+    t->any_flags = 0;
+    t->all_flags = UINT32_MAX;
     t->keyed = false;
     t->groups = (group_set){0};
     t->away = t->locked = ND_VSHARD_NONE;
     for (size_t at = 0; !error && next_command(e, &t->ask, &at, &c);) {
         t->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
+        const bool follows_write = t->any_flags & ND_CMD_WRITE;
+        t->any_flags |= c.row->flags;
+        t->all_flags &= c.row->flags;
+        if (t->ask.is_run && follows_write && !e->locked_n) /* it has the same vShard */
+            continue;
         t->tried |= c.row == e->call_row || is_pipeline_separator(&c);
         if (c.vshard != ND_VSHARD_NONE)
             error = add_command_group_and_size(e, t, &c);
@@ -152,6 +159,7 @@ const char *txn_find_groups_and_size(nd_engine *e, txn *t)
             error = add_command_group_and_size(e, t, &part);
         }
     }
+    t->size = t->ask.is_run ? t->ask.commands.len : t->size;
     t->writes |= t->tried; /* a speculative run may write; that is known only afterwards */
     if (!error)
         error = add_watched_key_groups(e, t);

@@ -8,6 +8,7 @@
 #include "base/slot.h"
 #include "clients/progress.h"
 #include "engine/disturb.h"
+#include "engine/entry.h"
 #include "groups/log/batch.h"
 #include "groups/log/trailer.h"
 #include "groups/coordinator/fan_out.h"
@@ -175,7 +176,8 @@ static void run_read_only(nd_engine *e, const txn *t)
 /* Returns true if a connection's run was returned for its length, or begins with commands that need no log. */
 static bool answer_run_at_once(nd_engine *e, const txn *t)
 {
-    return ((t->writes || e->colds->used) && run_return_if_too_long(e, &t->ask, &t->to)) ||
+    const bool may_be_costly = t->writes && (t->any_flags & (ND_CMD_VALUE | ND_CMD_TIMED));
+    return ((may_be_costly || e->colds->used) && run_return_if_too_long(e, &t->ask, &t->to)) ||
            (t->writes && txn_answer_run_without_log(e, &t->ask, &t->to));
 }
 
@@ -290,13 +292,21 @@ static void add_receipt(txn_append *a, batch *b, const txn *t, uint32_t n)
     a->bytes += b->trailer.len - before;
 }
 
-/* Adds the transaction's writes to the WAL append, and attaches the transaction to the batch (one log entry) whose
- * commit will run it. `alone` means that no group is replicated. */
-static void add_txn_to_wal_append(nd_engine *e, txn_append *a, txn *t, bool alone)
+/* Adds the commands that the log needs to their groups' batches, and returns their number. */
+static uint32_t add_commands_to_batches(nd_engine *e, txn_append *a, const txn *t)
 {
     command c;
     uint32_t n = 0;
     const txn_request what = txn_commands_to_log(t);
+    /* An entry gets at least the cluster's apply level, so at the highest one, no command has to be looked at. */
+    if (what.is_run && ((t->all_flags & ND_CMD_WRITE) || t->to.tag) && e->level == ND_APPLY_LEVEL) {
+        const uint32_t vshard = get16(what.commands.ptr + 2);
+        batch *b = group_batch_of(e, a, vshard);
+        write_set_add_vshard(&a->written, vshard);
+        bytes_add(&b->entry, what.commands.ptr, what.commands.len);
+        b->commands += what.n;
+        return what.n;
+    }
     for (command_cursor at = {0}; next_vshard_command(e, &what, &at, &c);) {
         if (!txn_logs_command(&t->to, &c))
             continue;
@@ -305,6 +315,14 @@ static void add_txn_to_wal_append(nd_engine *e, txn_append *a, txn *t, bool alon
         batch_add(e, group_batch_of(e, a, c.vshard), c.row, c.vshard, c.argv, c.argc);
         n++;
     }
+    return n;
+}
+
+/* Adds the transaction's writes to the WAL append, and attaches the transaction to the batch (one log entry) whose
+ * commit will run it. `alone` means that no group is replicated. */
+static void add_txn_to_wal_append(nd_engine *e, txn_append *a, txn *t, bool alone)
+{
+    const uint32_t n = add_commands_to_batches(e, a, t);
     if (t->to.tag && t->group == group_number_of_vshard(e, t->to.seq))
         add_receipt(a, group_batch_of(e, a, t->to.seq), t, n);
     ND_ASSERT(!t->to.tag || !n || t->group == group_number_of_vshard(e, t->to.seq));

@@ -45,6 +45,12 @@ bool watch_is_prefix(const nd_arg *key)
            key->ptr[ND_OWN_PREFIX_BYTES] == WATCH_PREFIX_MARK;
 }
 
+void write_set_add_vshard(write_set *w, uint32_t vshard)
+{
+    bit_set(w->vshards.bits, vshard);
+    bit_set(w->whole.bits, vshard);
+}
+
 void write_set_add_key(write_set *w, uint32_t vshard, const nd_arg *key)
 {
     bit_set(w->vshards.bits, vshard);

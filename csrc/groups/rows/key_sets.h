@@ -50,6 +50,7 @@ typedef struct write_set { /* the keys that some commands may write */
 
 /* Adds a write on one vShard. */
 void write_set_add(write_set *w, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+void write_set_add_vshard(write_set *w, uint32_t vshard); /* adds all its keys */
 void write_set_add_key(write_set *w, uint32_t vshard, const nd_arg *key);
 /* Whether the writes may change this key, or a key with this watched prefix. */
 bool write_set_has(const write_set *w, uint32_t vshard, const nd_arg *key);
