@@ -168,10 +168,12 @@ static uint8_t slice_apply_level(const nd_engine *e, const nd_arg *commands, uin
 static void raise_apply_level(const nd_engine *e, batch *b, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     uint32_t at = 0;
+    if (e->level == ND_APPLY_LEVEL) /* the entry gets that level anyway */
+        return;
     const nd_cmdrow *inner = row->flags & ND_CMD_ONCE ? nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at) : row;
     uint8_t wanted = inner ? nd_cmdrow_min_apply_level(inner, argv + at, argc - at) : 0;
     uint8_t level = wanted > row->level ? wanted : row->level;
-    if (row == e->slice_row && e->level < ND_APPLY_LEVEL) /* otherwise the entry gets the highest level anyway */
+    if (row == e->slice_row)
         level = slice_apply_level(e, &argv[2], level);
     if (inner && level < ND_LEVEL_DATABASES && __builtin_expect(has_database_prefix(inner, argv + at, argc - at), 0))
         level = ND_LEVEL_DATABASES;
