@@ -42,7 +42,15 @@ def test_a_run_of_every_spec(name: str) -> None:
 @pytest.mark.parametrize("seed", range(SEED, SEED + 8))
 def test_a_short_swarm_of_pipelines(name: str, seed: int) -> None:
     """In a process of its own, which loads the C core whose queues are disturbed."""
-    command = [sys.executable, "-m", "tests.sim", f"--spec={name}", f"--seed={seed}", f"--steps={ORDER_STEPS}", "--varied"]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.sim",
+        f"--spec={name}",
+        f"--seed={seed}",
+        f"--steps={ORDER_STEPS}",
+        "--varied",
+    ]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{' '.join(command)}\n{done.stdout}{done.stderr}"
 
