@@ -9,7 +9,7 @@
 #define EXPORTED __attribute__((visibility("default")))
 #define MARKS_MAX 64
 #define DELAYED_MAX 4096
-#define SMALL_WINDOW_BYTES 4096
+#define SMALL_WINDOW_BYTES 64
 
 static struct {
     const char *name;
