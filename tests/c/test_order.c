@@ -145,6 +145,34 @@ static void a_run_whose_outcome_is_unknown_is_not_repeated(scene *s)
     expect(s, "-UNKNOWN outcome\r\n-TRYAGAIN\r\n-UNKNOWN outcome\r\n:1\r\n");
 }
 
+/* The log takes nothing for longer than the deadline. */
+static void let_commands_time_out(scene *s)
+{
+    nd_engine_set_error_text(s->engine, ND_TEXT_UNKNOWN, "UNKNOWN outcome");
+    for (uint32_t ms = 0; ms <= s->engine->cfg.deadline_ms; ms += 100)
+        ND_ASSERT(nd_engine_check_timeouts(s->engine, now_us += 100000) >= 0);
+}
+
+static void a_run_does_not_overtake_a_write_that_has_timed_out(scene *s)
+{
+    send_text(s, &s->own, "APPEND n a\r\n");
+    let_commands_time_out(s);
+    send_text(s, &s->own, "APPEND n b\r\nAPPEND n c\r\nGET n\r\n");
+    s->nodes.nodes[0].stopped = false;
+    expect(s, "-UNKNOWN outcome\r\n:2\r\n:3\r\n$3\r\nabc\r\n");
+}
+
+static void a_run_that_has_timed_out_does_not_follow_a_later_write(scene *s)
+{
+    send_text(s, &s->other, "INCR {n}2\r\n");
+    send_text(s, &s->own, "APPEND n a\r\nAPPEND n b\r\n");
+    let_commands_time_out(s);
+    send_text(s, &s->own, "APPEND n c\r\n");
+    commit(&s->nodes.nodes[0]);
+    send_text(s, &s->own, "GET n\r\n");
+    expect(s, "-UNKNOWN outcome\r\n-UNKNOWN outcome\r\n:1\r\n$1\r\nc\r\n");
+}
+
 static void an_overwritten_write_goes_before_later_commands(scene *s)
 {
     propose_text(s, &s->own, "APPEND n a\r\n", 1);
@@ -224,6 +252,8 @@ int main(void)
     run_test(a_transaction_reads_and_writes_at_one_time);
     run_test(the_commands_of_a_refused_run_go_one_by_one);
     run_test(a_run_whose_outcome_is_unknown_is_not_repeated);
+    run_test(a_run_does_not_overtake_a_write_that_has_timed_out);
+    run_test(a_run_that_has_timed_out_does_not_follow_a_later_write);
     run_test(an_overwritten_write_goes_before_later_commands);
     run_test(an_overwritten_run_goes_before_later_commands);
     run_test(a_failed_handover_keeps_the_order);

@@ -457,6 +457,20 @@ static bool needs_other_leader(const nd_engine *e, const txn *t)
     return false;
 }
 
+/* Whether the client may have had UNKNOWN for what has waited since start_ms, and sent more commands for its slot. */
+static bool may_have_timed_out(const nd_engine *e, uint32_t start_ms)
+{
+    return timeout_has_elapsed(start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.last_notice_ms);
+}
+
+/* Transactions go first in an append. But a batch cannot drop a write that has timed out, so runs must follow it. */
+static bool has_overdue_batch(const nd_engine *e, uint32_t number)
+{
+    const group *g = &e->groups[number];
+    const batch *oldest = g->sealed ? g->sealed : g->open;
+    return oldest && may_have_timed_out(e, oldest->start_ms);
+}
+
 /* Decides which groups keep their other writes out of the append, once its transactions are chosen. */
 static void choose_blocked_groups(nd_engine *e, const txn_append *a, bool alone)
 {
@@ -465,11 +479,12 @@ static void choose_blocked_groups(nd_engine *e, const txn_append *a, bool alone)
         const group *g = &e->groups[i];
         /* The waiting transactions lose nothing by writes that commit together with those that they wait for. */
         const bool goes_along = g->part || (alone && a->n && !g->flying);
-        if (group_set_contains(&e->txns->held, i) && !goes_along)
+        if (group_set_contains(&e->txns->held, i) && !goes_along && !has_overdue_batch(e, i))
             group_set_add(&held, i);
     }
     for (const txn *t = e->txns->first; t && e->locked_n; t = t->next)
-        if (t->waits.n) /* the next lock must not overtake it */
+        if (t->waits.n &&
+            !has_overdue_batch(e, group_number_of_vshard(e, t->waits.vshard))) /* the next lock must not overtake it */
             group_set_add(&held, group_number_of_vshard(e, t->waits.vshard));
     e->txns->held = held;
 }
@@ -513,6 +528,12 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
                                                           : e->texts[ND_TEXT_GROUPS];
         if (!alone && progress_is_overdue(e, &t->to, t->start_ms) && needs_other_leader(e, t))
             error = e->texts[ND_TEXT_DEPOSED];
+        if (!error && t->ask.is_run && may_have_timed_out(e, t->start_ms))
+            error = e->texts[ND_TEXT_TRYAGAIN];
+        if (!error && t->ask.is_run && has_overdue_batch(e, t->group)) {
+            before = t;
+            continue;
+        }
         if (t->tried && !error) {
             tried_ns = tried_ns ? tried_ns : nd_clock_ns(CLOCK_MONOTONIC);
             if (run_and_log_script(e, &a, before, t, &m)) {
