@@ -506,6 +506,18 @@ static void build_batch_log_records(nd_engine *e, const txn_append *a, const sea
     }
 }
 
+/* The error for a transaction that has waited too long or needs several leaders, or NULL. */
+static const char *refusal_of_queued_txn(nd_engine *e, txn *t, bool alone)
+{
+    if (!alone && progress_is_overdue(e, &t->to, t->start_ms) && needs_other_leader(e, t))
+        return e->texts[ND_TEXT_DEPOSED];
+    if (t->wide && !alone)
+        return distributed_txns_enabled(e) ? TXN_DISTRIBUTED : e->texts[ND_TEXT_GROUPS];
+    if (t->ask.is_run && may_have_timed_out(e, t->start_ms))
+        return e->texts[ND_TEXT_TRYAGAIN];
+    return NULL;
+}
+
 uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, bool alone, size_t *total)
 {
     txn_append a = {0};
@@ -523,13 +535,7 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
         }
         if (t->tried && !has_script_time_left(e, tried_ns))
             break;
-        const char *error = !t->wide || alone             ? NULL
-                            : distributed_txns_enabled(e) ? TXN_DISTRIBUTED
-                                                          : e->texts[ND_TEXT_GROUPS];
-        if (!alone && progress_is_overdue(e, &t->to, t->start_ms) && needs_other_leader(e, t))
-            error = e->texts[ND_TEXT_DEPOSED];
-        if (!error && t->ask.is_run && may_have_timed_out(e, t->start_ms))
-            error = e->texts[ND_TEXT_TRYAGAIN];
+        const char *error = refusal_of_queued_txn(e, t, alone);
         if (!error && t->ask.is_run && has_overdue_batch(e, t->group)) {
             before = t;
             continue;
