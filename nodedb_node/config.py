@@ -222,11 +222,11 @@ class HttpSection(Struct, frozen=True):
 
 
 class PeersSection(Struct, frozen=True):
-    """Connections between nodes: QUIC, with one UDP port per process."""
+    """Connections between nodes: QUIC, with one port per process. Open each for UDP and, as a fallback, for TCP."""
 
     bind: Annotated[str, describe_setting("address", "Address to listen on. Empty: [node] bind.")] = ""
-    port: Annotated[Port, describe_setting("port", "UDP port of the control process. 0: any free port.")] = 6490
-    worker_port: Annotated[Port, describe_setting("port", "Worker i uses this UDP port + i. 0: any free ports.")] = 6500
+    port: Annotated[Port, describe_setting("port", "Port of the control process. 0: any free port.")] = 6490
+    worker_port: Annotated[Port, describe_setting("port", "Worker i uses this port + i. 0: any free ports.")] = 6500
     socket_bytes: Annotated[
         int,
         Meta(ge=128 * KIB, le=256 * MIB),
