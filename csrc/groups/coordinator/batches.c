@@ -51,6 +51,7 @@ static void free_member(nd_engine *e, batch_member *m)
         nd_slab_free(&e->coordinator->members, m->shares, (m->n_shares + 1) * sizeof *m->shares);
     free(m->encoded_shares.p);
     free(m->reply.p);
+    e->coordinator->queue.cluster_gathering.ended++;
     nd_slab_free(&e->coordinator->members, m, m->allocated);
 }
 
@@ -267,12 +268,19 @@ static bool is_logging_unconditional_batch(const dist_txn *s)
     return s->phase == PHASE_LOGGING && !s->answered && !s->batch->judged;
 }
 
+static uint64_t gather_ms(const txn_batch *b) { return GATHER_MS + b->n / GATHER_MEMBERS_PER_MS; }
+
+static bool may_gather(const nd_engine *e)
+{
+    return !e->shared_n || cluster_gathering_is_on(&e->coordinator->queue.cluster_gathering, dist_txn_now(e));
+}
+
 /* Whether unrelated commands should wait for this batch's locks, and then share the appends of its slices. Started at
- * once, each would cost the workers further syncs. In a cluster, a slow node would delay the transactions of others. */
+ * once, each would cost the workers further syncs. */
 static bool should_delay_unrelated_commands(const nd_engine *e, const dist_txn *s)
 {
-    const uint64_t until_ms = s->batch->started_ms + GATHER_MS + s->batch->n / GATHER_MEMBERS_PER_MS;
-    return !e->shared_n && is_logging_unconditional_batch(s) && dist_txn_now(e) < until_ms;
+    const uint64_t until_ms = s->batch->started_ms + gather_ms(s->batch);
+    return is_logging_unconditional_batch(s) && dist_txn_now(e) < until_ms && may_gather(e);
 }
 
 /* Returns the link to the first member that is not known to be blocked. */
@@ -496,7 +504,7 @@ static void wait_for_answered_clients(nd_engine *e, const txn_batch *finished)
     coordinator *all = e->coordinator;
     gathering *g = &all->queue.gathering;
     bool has_successor = false;
-    if (e->shared_n || !e->polled || finished->judged)
+    if (!may_gather(e) || !e->polled || finished->judged)
         return;
     for (uint32_t i = 0; i < all->cap && !has_successor; i++)
         has_successor = all->v[i] && all->v[i]->batch && is_logging_unconditional_batch(all->v[i]);
@@ -508,6 +516,9 @@ static void wait_for_answered_clients(nd_engine *e, const txn_batch *finished)
 void txn_batch_finish(nd_engine *e, dist_txn *s)
 {
     ND_ASSERT(dist_txn_batches_commands(s));
+    const uint64_t took_ms = dist_txn_now(e) - s->batch->started_ms;
+    if (took_ms > 2 * gather_ms(s->batch))
+        cluster_gathering_note_slow_batch(&e->coordinator->queue.cluster_gathering, dist_txn_now(e), took_ms);
     wait_for_answered_clients(e, s->batch);
     reply_to_batch_members(e, s, true);
     free_members(e, detach_list(&s->batch->first));

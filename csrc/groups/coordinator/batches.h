@@ -3,7 +3,8 @@
  * A batch is one transaction of the protocol (coordinator.h). Each of its slices has the members' commands for that
  * vShard, in the members' order, so logs, recovery, splits, backups and mirrors know nothing of batches. A transaction
  * starts at once unless an earlier batch is still locking or committing one of its vShards. All that waited then form
- * the next batch. On a single node, commands on other vShards also wait briefly for an unconditional batch's locks.
+ * the next batch. Commands on other vShards also wait briefly for an unconditional batch's locks; in a cluster, only
+ * while that pays (txn/cluster_gathering.h).
  *
  * A batch has one time, the latest of its locks. By that time all its commands and watched keys judge expiry.
  *

@@ -700,6 +700,7 @@ void coordinator_tick(nd_engine *e)
     const nd_metrics *m = e->m;
     gathering_tick(&e->coordinator->queue.gathering,
                    &(gathering_totals){m->wal_sync_us.count, m->wal_sync_us.sum, m->loop_cpu_us, m->loop_run_queue_us});
+    cluster_gathering_tick(&e->coordinator->queue.cluster_gathering, e->now_us, m->loop_cpu_us + m->loop_run_queue_us);
     txn_progress_report(e);
     locks_tick(e);
     for (uint32_t i = 0; i < e->coordinator->cap && e->coordinator->n; i++) {

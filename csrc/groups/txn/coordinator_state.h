@@ -3,6 +3,7 @@
 #define ND_GROUPS_TXN_COORDINATOR_STATE_H
 #include "base/slab.h"
 #include "engine/engine.h"
+#include "groups/txn/cluster_gathering.h"
 #include "groups/txn/gathering.h"
 #include "groups/txn/key_cache.h"
 
@@ -40,6 +41,7 @@ typedef struct batch_queue { /* the transactions that wait for a batch (batches.
     vshard_bits stuck;    /* vShards on which nothing has moved for long, as of the last tick (txn_progress.h) */
     uint64_t renewed_ms;  /* when the deadlines were last renewed */
     gathering gathering;
+    cluster_gathering cluster_gathering;
 } batch_queue;
 
 typedef struct spare_arrays { /* the participants of finished transactions, whose buffers are used again */

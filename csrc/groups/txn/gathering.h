@@ -1,4 +1,4 @@
-/* gathering.h: decides how long a single node's coordinator waits for the clients that it has just answered. Pure.
+/* gathering.h: decides how long the coordinator waits for the clients that it has just answered. Pure.
  *
  * In a round, each worker syncs the slices of one batch together with the locks of the next (batches.h). A client that
  * sends a transaction upon its reply misses the round that begins with that reply, so each transaction takes three
