@@ -347,6 +347,7 @@ class Worker:
 
     def _stop_services(self) -> None:
         self.sessions.rules.leaves = True
+        self._listeners.stop_opening()
         if self.sentinel is not None:
             self.sentinel.withdraw_for_shutdown()
         if self.http_clients is not None:
@@ -370,7 +371,9 @@ class Worker:
         if self.link.members is not None and self._is_catching_up() and now_us() < end_us:
             self.loop.call_later(LEADERS_LOOK_S, self._serve_once_leaders_known, end_us)
         else:
-            self._listeners.listen()
+            self._listeners.listen(
+                lambda: not self.shm.is_other_worker_away(self.boot.worker, self.boot.workers, now_us())
+            )
             self.http_clients = HttpClients(self.boot, self.engine, self.access, self.sessions.sql.enter, self.loop)
             self.sessions.sql.start_postgres_port()
             if self.boot.ports.sentinel and self.boot.worker == 0:

@@ -4,14 +4,18 @@ The supervisor creates one for each worker and shared port. A message is one byt
 theirs from C (csrc/turn/handoff.h).
 """
 
+import asyncio
 import fcntl
 import os
 import socket
 import sys
 import termios
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
+
+START_WAIT_S = 3.0  # the longest time for which a process that starts slowly keeps the port's clients waiting
+START_LOOK_S = 0.01
 
 
 class Inbox(NamedTuple):
@@ -40,6 +44,14 @@ class Inbox(NamedTuple):
 def create_inbox() -> Inbox:
     ends = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
     return Inbox(*(end.detach() for end in ends))
+
+
+async def wait_for_other_processes(are_running: Callable[[], bool]) -> None:
+    """Waits before a node's first accepts, or a pool that reconnects at once would stay with the first process."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(START_WAIT_S):
+            while not are_running():
+                await asyncio.sleep(START_LOOK_S)
 
 
 @contextmanager

@@ -2,10 +2,11 @@
 
 import os
 import signal
+import socket
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import psycopg
@@ -145,3 +146,36 @@ def socket_is_closed(client: psycopg.Connection) -> bool:
     with suppress(psycopg.OperationalError):
         client.execute("SELECT 1")
     return client.closed
+
+
+@contextmanager
+def restart_with_worker_1_held(node: Node) -> Iterator[None]:
+    node.stop()
+    node.start(wait=False)
+    held = wait_for(lambda: node.pids().get("worker-1"), "worker 1 to start", 90)
+    os.kill(held, signal.SIGSTOP)
+    try:
+        node.wait_log('process=worker-0 msg="worker serves"', 90)
+        yield
+    finally:
+        os.kill(held, signal.SIGCONT)
+
+
+def test_a_worker_that_starts_slowly_keeps_no_client_out(node: Node) -> None:
+    with restart_with_worker_1_held(node), node.client() as client:
+        assert client.ping()
+
+
+def test_pools_that_reconnect_during_a_start_are_spread(node: Node) -> None:
+    def is_spread_after_restart() -> bool:
+        with ExitStack() as held:
+            with restart_with_worker_1_held(node):
+                plain = [held.enter_context(socket.create_connection(("127.0.0.1", node.port))) for _ in range(8)]
+            for _ in range(CONNECTIONS_MAX // 2):
+                held.enter_context(connected(node))
+            processes = {owners[0] for port, owners in socket_owners(node).items() if port}
+            for link in plain:
+                link.sendall(b"CLIENT ID\r\n")
+            return {int(link.recv(99)[1:]) >> 40 for link in plain} == processes == {0, 1}
+
+    wait_for(is_spread_after_restart, "even shares", 180)  # a process that needs seconds longer is not waited for

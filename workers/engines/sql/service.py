@@ -375,6 +375,7 @@ class SqlService:
         if not boot.ports.sql:
             return None
         await self._accepts_clients.wait()
+        is_restart = boot.generation > 1 or self.sidecar.starts > 1
         return PortConfig(
             host=boot.ports.sql_host,
             port=boot.ports.sql,
@@ -384,7 +385,8 @@ class SqlService:
             worker=boot.worker,
             inboxes=boot.inboxes["sql"],
             counts_fd=boot.sql_counts_fd,
-            is_restart=boot.generation > 1 or self.sidecar.starts > 1,
+            is_restart=is_restart,
+            starts_with_others=bool(self.declared) and not is_restart,
         )
 
     async def _authenticate(self, client: Authenticate) -> AuthResult:

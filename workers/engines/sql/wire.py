@@ -350,6 +350,7 @@ class PortConfig(Struct, frozen=True):
     inboxes: list[Inbox]  # by worker; the process has inherited these descriptors, and the next
     counts_fd: int
     is_restart: bool  # an earlier process of this worker may have left locks
+    starts_with_others: bool  # it is the worker's first process, and the other workers start theirs too
 
 
 class PortOpened(Struct, frozen=True, tag="listening"):

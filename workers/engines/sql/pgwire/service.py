@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from nodedb_node import log
+from nodedb_node.host.inboxes import wait_for_other_processes
 from nodedb_node.host.ports import enable_tcp_keepalive, open_listening_socket
 from workers.engines.sql.database import to_sql_error
 from workers.engines.sql.errors import SqlError
@@ -89,6 +90,8 @@ async def serve_port(node: SessionBackend, link: Link, door: PortConfig) -> Asyn
     )
     listening = open_listening_socket(door.host, door.port)
     enable_tcp_keepalive(listening, door.clients.keepalive_s)
+    if door.starts_with_others:
+        await wait_for_other_processes(lambda: len(counts.read()) == len(door.inboxes) or link.is_closed)
     server.start(listening, door.inboxes)
     log.info("PostgreSQL's clients are served", port=door.port)
     watching = asyncio.create_task(server.watch_revocations(certificate.revoked))
