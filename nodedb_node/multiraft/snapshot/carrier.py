@@ -2,7 +2,7 @@
 connection.
 
 The first offer of a transfer opens an RDMA channel, whose request precedes the offer on QUIC. Chunk n goes into slot n
-mod window_chunks, which is free because the sender never has more unacknowledged chunks than that. All other messages
+mod window_chunks. If the sender's window has grown beyond that, the chunk waits for its slot. All other messages
 stay on QUIC, and sender.py and receiver.py do not know the transport. Invariant: when a channel fails, its
 unacknowledged chunks are resent over QUIC, so the transfer continues where it was.
 """
@@ -60,7 +60,8 @@ class _Transfer:
     touched_us: int
     way: TransportChoice = field(default_factory=TransportChoice)
     writer: Writer | None = None
-    unacknowledged: dict[int, bytes] = field(default_factory=dict)  # messages written by RDMA, by chunk number
+    unacknowledged: dict[int, bytes] = field(default_factory=dict)  # messages for RDMA, by chunk number
+    unwritten: set[int] = field(default_factory=set)  # those of them that wait for their slots
 
 
 class SnapshotCarrier:
@@ -108,6 +109,7 @@ class SnapshotCarrier:
             return
         for number in [number for number in transfer.unacknowledged if number < message.next_chunk]:
             del transfer.unacknowledged[number]
+        self._write_to_free_slots(transfer)
         if message.next_chunk >= transfer.manifest.chunks:
             self._close_rdma_channel(transfer)
 
@@ -182,11 +184,20 @@ class SnapshotCarrier:
         if transfer is None or transfer.writer is None or not transfer.writer.connected:
             return False
         transfer.unacknowledged[chunk.number] = body
-        try:
-            transfer.writer.write(chunk.number % self._limits.window_chunks, body)
-        except RdmaError as error:
-            self._fall_back(transfer, str(error))
+        transfer.unwritten.add(chunk.number)
+        self._write_to_free_slots(transfer)
         return True
+
+    def _write_to_free_slots(self, transfer: _Transfer) -> None:
+        slots = self._limits.window_chunks
+        for number in sorted(transfer.unwritten & transfer.unacknowledged.keys()):
+            if transfer.writer is None or number >= min(transfer.unacknowledged) + slots:
+                return
+            transfer.unwritten.remove(number)
+            try:
+                transfer.writer.write(number % slots, transfer.unacknowledged[number])
+            except RdmaError as error:
+                self._fall_back(transfer, str(error))
 
     def _on_completions(self, transfer: _Transfer, writer: Writer) -> None:
         if failure := self._count_completed_writes(writer):

@@ -1,5 +1,6 @@
-"""The limits of snapshot transfers, and the token bucket that throttles senders."""
+"""The limits of snapshot transfers, the window of a transfer, and the token bucket that throttles senders."""
 
+from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -13,7 +14,7 @@ class SnapshotLimits(NamedTuple):
 
     chunk_bytes: int = 256 * KIB  # size of outgoing chunks; each is one frame of bulk traffic
     chunk_bytes_max: int = 1024 * KIB  # the largest chunk that a receiver accepts
-    window_chunks: int = 8  # in flight per transfer: 2 MiB unacknowledged
+    window_chunks: int = 8  # in flight per transfer, unless its link is long and fast: 2 MiB unacknowledged
     size_bytes_max: int = 1 << 40
     outgoing_max: int = 2  # concurrent outgoing transfers; the others are queued
     per_peer_max: int = 1  # transfers that send chunks to one peer at a time
@@ -29,6 +30,11 @@ class SnapshotLimits(NamedTuple):
     quarantine_rows_max: int = 256
     retry_us: int = SECOND_US
     kept_us: int = 30 * SECOND_US  # an unused snapshot file is kept this long, if a member may still need it
+
+    @property
+    def window_chunks_max(self) -> int:
+        """The most that receivers of any version accept. It is also what a lane keeps in flight."""
+        return 2 * self.window_chunks
 
     @property
     def patience_us(self) -> int:
@@ -47,6 +53,31 @@ def worker_bandwidth_share(node_bytes_per_s: int, sending: Sequence[int], worker
     sending. `sending` has each worker's number of transfers. `worker` always counts, as it may be about to send."""
     others = sum(count > 0 for number, count in enumerate(sending) if number != worker)
     return max(SHARE_BYTES_PER_S_MIN, node_bytes_per_s // (others + 1))
+
+
+class SendWindow:
+    """The number of chunks that a transfer keeps in flight: those that were acknowledged within two of its shortest
+    round trips. So it grows until the link is full. More would only delay the queries that share the lane."""
+
+    __slots__ = ("_acknowledged_us", "_limits", "_requested_us", "_round_trip_us")
+
+    def __init__(self, limits: SnapshotLimits) -> None:
+        self._limits = limits
+        self._requested_us: dict[int, int] = {}  # by chunk in flight
+        self._acknowledged_us = deque[int](maxlen=limits.window_chunks_max)
+        self._round_trip_us = limits.stall_us
+
+    def on_requested(self, now_us: int, number: int) -> None:
+        self._requested_us[number] = now_us
+
+    def on_acknowledged(self, now_us: int, next_chunk: int) -> None:
+        for number in [number for number in self._requested_us if number < next_chunk]:
+            self._round_trip_us = min(self._round_trip_us, now_us - self._requested_us.pop(number))
+            self._acknowledged_us.append(now_us)
+
+    def chunks(self, now_us: int) -> int:
+        recent = sum(at_us > now_us - 2 * self._round_trip_us for at_us in self._acknowledged_us)
+        return max(self._limits.window_chunks, recent)
 
 
 class Throttle:

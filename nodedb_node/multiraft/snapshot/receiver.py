@@ -193,7 +193,7 @@ class SnapshotReceiver:
         number = chunk.number
         if row.installing or number < row.next or number in row.written or number in row.writing:
             return
-        if number >= min(row.manifest.chunks, row.next + 2 * self._limits.window_chunks):
+        if number >= min(row.manifest.chunks, row.next + self._limits.window_chunks_max):
             return  # drop a chunk that is too far ahead; the acknowledgement tells the sender where to continue
         if len(chunk.data) != row.manifest.chunk_length(number):
             self._fail_transfer(now_us, row, RefusalReason.MALFORMED)

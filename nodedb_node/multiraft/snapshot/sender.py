@@ -4,8 +4,8 @@ A transfer is offered, and then sent in a window of chunks, starting where the r
 is offered again, which also finds where to resume after a lost connection. This module reads no files (it outputs
 ReadChunk, and the caller answers with chunk_read) and leaves Raft to the caller (it outputs TransferFinished).
 
-Invariant: a chunk is sent only with the term in which its transfer started, and at most window_chunks chunks of a
-transfer are being read or unacknowledged.
+Invariant: a chunk is sent only with the term in which its transfer started, and at most window_chunks_max chunks of
+a transfer are being read or unacknowledged.
 """
 
 from collections import deque
@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from nodedb_node.ids import NodeNumber
 from nodedb_node.marks import mark
-from nodedb_node.multiraft.snapshot.limits import SnapshotLimits, Throttle
+from nodedb_node.multiraft.snapshot.limits import SendWindow, SnapshotLimits, Throttle
 from nodedb_node.multiraft.snapshot.messages import (
     Accept,
     ChunkAck,
@@ -72,9 +72,11 @@ class _Transfer:
         "reached",
         "replica",
         "term",
+        "window",
     )
 
-    def __init__(self, number: int, peer: int, replica: int, term: int, manifest: Manifest) -> None:
+    def __init__(self, number: int, peer: int, replica: int, term: int, manifest: Manifest, window: SendWindow) -> None:
+        self.window = window
         self.number, self.peer, self.replica, self.term, self.manifest = number, peer, replica, term, manifest
         self.next: int | None = None  # next chunk to read; None until the receiver accepts the offer
         self.reached = 0  # number of the first chunk that is not acknowledged yet
@@ -113,7 +115,7 @@ class SnapshotSender:
         if len(self._waiting) >= self._limits.waiting_max:
             return None
         number = self._number
-        self._waiting.append(_Transfer(number, peer, replica, term, manifest))
+        self._waiting.append(_Transfer(number, peer, replica, term, manifest, SendWindow(self._limits)))
         self._number += 1
         self._start_queued_transfers(now_us)
         return number
@@ -283,6 +285,7 @@ class SnapshotSender:
         if transfer.next is None or not transfer.reached <= ack.next_chunk <= transfer.next:
             return
         self._record_progress(now_us, transfer, ack.next_chunk)
+        transfer.window.on_acknowledged(now_us, ack.next_chunk)
         transfer.flight = {number for number in transfer.flight if number >= ack.next_chunk}
         for number in ack.again:
             if number in transfer.flight:
@@ -302,7 +305,8 @@ class SnapshotSender:
 
     def _fill_send_window(self, now_us: int, transfer: _Transfer) -> None:
         """Requests chunk reads as far as the send window and the rate limit allow."""
-        while transfer.next is not None and len(transfer.flight) < self._limits.window_chunks:
+        window_chunks = transfer.window.chunks(now_us)
+        while transfer.next is not None and len(transfer.flight) < window_chunks:
             if not transfer.again and transfer.next >= transfer.manifest.chunks:
                 return
             number = transfer.again[0] if transfer.again else transfer.next
@@ -316,6 +320,7 @@ class SnapshotSender:
             else:
                 transfer.next += 1
             transfer.flight.add(number)
+            transfer.window.on_requested(now_us, number)
             self._outputs.append(ReadChunk(transfer.number, transfer.manifest, number))
 
     def _on_refusal(self, now_us: int, transfer: _Transfer, refusal: Refusal) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from nodedb_node.ids import NodeId, Process
 from nodedb_node.multiraft.snapshot.carrier import AVOID_US, SnapshotCarrier
+from nodedb_node.multiraft.snapshot.limits import SendWindow
 from nodedb_node.multiraft.snapshot.messages import Chunk, Message, Offer
 from nodedb_node.rpc import rdma
 from nodedb_node.rpc.frame import Kind
@@ -257,3 +258,11 @@ def test_windows_refuse_what_they_cannot_hold_or_understand(tmp_path):
     link.windows.close()
     writer.pair.close()
     assert link.is_closed()
+
+
+def test_chunks_of_a_grown_window_wait_for_their_slots(tmp_path, monkeypatch):
+    monkeypatch.setattr(SendWindow, "chunks", lambda *_: LIMITS.window_chunks_max)
+    link = RdmaLink(tmp_path)
+    link.transfer()
+    assert link.lane_chunks == [] and link.sent.rdma_fallbacks == 0
+    assert link.sent_chunks == [*range(link.manifest.chunks)]

@@ -7,7 +7,13 @@ import random
 import pytest
 
 from nodedb_node.multiraft.snapshot import receiver, sender
-from nodedb_node.multiraft.snapshot.limits import SECOND_US, SnapshotLimits, Throttle, worker_bandwidth_share
+from nodedb_node.multiraft.snapshot.limits import (
+    SECOND_US,
+    SendWindow,
+    SnapshotLimits,
+    Throttle,
+    worker_bandwidth_share,
+)
 from nodedb_node.multiraft.snapshot.messages import (
     Accept,
     Chunk,
@@ -397,3 +403,19 @@ def test_a_throttled_sender_waits_and_goes_on() -> None:
     link.run()
     assert link.finished[0].reason is None
     assert 3_900_000 <= link.now_us <= 4_600_000, "100 kB less a second's burst, at 20 kB/s"
+
+
+@pytest.mark.parametrize(
+    ("round_trip_ms", "chunk_ms", "expected"), [(150, 1, 16), (150, 25, 14), (70, 170, 8), (1, 2, 8)]
+)
+def test_the_window_grows_only_on_a_long_and_fast_link(round_trip_ms: int, chunk_ms: int, expected: int) -> None:
+    window = SendWindow(SnapshotLimits())
+    acknowledged_ms = list[int]()  # for each chunk that was sent
+    now_ms = 0
+    for number in range(200):
+        while len(acknowledged_ms) - number < window.chunks(1000 * now_ms):
+            window.on_requested(1000 * now_ms, len(acknowledged_ms))
+            acknowledged_ms.append(max([now_ms + round_trip_ms, *acknowledged_ms[-1:]]) + chunk_ms)
+        now_ms = acknowledged_ms[number]
+        window.on_acknowledged(1000 * now_ms, number + 1)
+    assert window.chunks(1000 * now_ms) == expected
