@@ -31,6 +31,7 @@ Core = Annotated[int, Meta(ge=0, le=4095)]
 Auto = Literal["auto"]
 
 LONG_SCRIPT_MS = 800
+ZONE_PATTERN = r"^[A-Za-z0-9._-]{0,63}\Z"
 
 
 def describe_setting(unit: str, reason: str) -> Meta:
@@ -52,7 +53,7 @@ class NodeSection(Struct, frozen=True):
     ] = ""
     zone: Annotated[
         str,
-        Meta(pattern=r"^[A-Za-z0-9._-]{0,63}\Z"),
+        Meta(pattern=ZONE_PATTERN),
         describe_setting(
             "name", "Rack or availability zone. Replicas of a key go to different zones. Empty: its own zone."
         ),
@@ -538,6 +539,12 @@ class RingSection(Struct, frozen=True):
 class PlacementSection(Struct, frozen=True):
     """The planner that moves groups between nodes. Give all nodes the same values: any of them may run it."""
 
+    leader_zones: Annotated[
+        list[str],
+        describe_setting(
+            "zones", "The first healthy one has the leaders and Sentinel's master. Empty: all zones lead."
+        ),
+    ] = []
     window_ms: Annotated[
         int,
         Meta(ge=1_000, le=3_600_000),
@@ -574,6 +581,11 @@ class PlacementSection(Struct, frozen=True):
         Meta(ge=0, le=60_000),
         describe_setting("ms", "Like slow_disk_ms, for the nearest peer's round trip. 0 = never."),
     ] = 250
+    slow_loss_percent: Annotated[
+        int,
+        Meta(ge=0, le=100),
+        describe_setting("% of packets", "Like slow_disk_ms, for the loss on the node's best link. 0 = never."),
+    ] = 5
     flapping_wait_ms: Annotated[
         int,
         Meta(ge=0, le=3_600_000),
@@ -738,7 +750,12 @@ def cross_setting_errors(config: Config) -> Iterator[str]:
     """Checks the settings against each other, and yields a message for each conflict."""
     clients, wal, store, ring, supervise = config.clients, config.wal, config.store, config.ring, config.supervise
     peers = config.peers
+    leader_zones = config.placement.leader_zones
     rules = (
+        (
+            len({zone for zone in leader_zones if zone and re.match(ZONE_PATTERN, zone)}) == len(leader_zones),
+            "[placement] leader_zones must name each zone once, as [node] zone does",
+        ),
         (
             not config.node.announce or spelling.is_host(config.node.announce),
             f"[node] announce: {config.node.announce} is not a host name or address; do not include a port",

@@ -89,6 +89,12 @@ void admission_record_latency(admission *a, uint32_t now_ms, uint32_t took_ms, b
     a->latency_ms = took_ms < a->latency_ms ? took_ms : a->latency_ms;
 }
 
+/* The fastest lone write went to the nearest leader, and under a steady load there is none. */
+static uint32_t unqueued_ms(const admission *a)
+{
+    return a->latency_ms > a->distance_ms ? a->latency_ms : a->distance_ms;
+}
+
 void admission_complete(nd_engine *e, conn *c, slot *s, size_t reply_bytes)
 {
     admission *a = &e->waits.admission;
@@ -113,7 +119,7 @@ bool admission_is_batch_due(const admission *a, uint64_t now_us)
 void admission_resume_waiting(nd_engine *e)
 {
     admission *a = &e->waits.admission;
-    drain_rate_update(&a->drain, e->now_us, a->bytes, a->completed, a->latency_ms);
+    drain_rate_update(&a->drain, e->now_us, a->bytes, a->completed, unqueued_ms(a));
     uint64_t room = a->bytes < a->limit ? a->limit - a->bytes : is_turn_overdue(a);
     const conn_queue *queue = &e->waits.queues[WAIT_ADMISSION];
     if (__builtin_expect(!queue->n, 1) || !(room || a->eased) || !admission_is_batch_due(a, e->now_us))
@@ -142,7 +148,7 @@ void admission_update_limit(nd_engine *e)
     admission *a = &e->waits.admission;
     const uint64_t passed_ms = (e->now_us - a->tick_us) / 1000, most = e->cfg.gather_bytes_max / 2;
     if (passed_ms >= QUEUE_MS) {
-        const uint64_t sample = (a->completed - a->completed_at_tick) * (QUEUE_MS + a->latency_ms) / passed_ms;
+        const uint64_t sample = (a->completed - a->completed_at_tick) * (QUEUE_MS + unqueued_ms(a)) / passed_ms;
         a->measured = (a->measured + (sample < most ? sample : most)) / 2;
         a->completed_at_tick = a->completed;
         a->tick_us = e->now_us;

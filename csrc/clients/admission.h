@@ -4,6 +4,7 @@
  * replies thus reflects whatever is slowest: a disk, a link, the coordinator or a CPU. The limit on work in flight is
  * a minimum plus what completes in a short time. Queues further on stay short, and need not refuse anything. The minimum
  * leaves room for bursts, and shrinks where it would take long to drain (engine/drain_rate.h).
+ * The time that a write needs without any queue, for its sync and the distance between nodes, is allowed in addition.
  *
  * A connection may always use an equal share of the limit, and send one small command. Beyond that, connections take
  * turns as room appears, in batches. A round of turns can take seconds, so a part of the throughput is reserved for

@@ -44,6 +44,7 @@ typedef struct admission {
     uint64_t reserve_full_at; /* the value of `completed` at which the reserve for lone commands is full again */
     uint64_t lifted_until_us; /* the limit does not apply until then */
     uint32_t latency_ms;      /* how long a write takes that waits for no other */
+    uint32_t distance_ms;     /* the time that a write may spend between nodes, without any queue */
     uint32_t window_began_ms; /* `latency_ms` is the minimum since the window before this one began */
     uint32_t window_min_ms;   /* the minimum in this window */
     uint32_t active;          /* connections with work in flight */

@@ -642,7 +642,14 @@ int nd_quic_conn_stats_get(nd_quic *q, uint32_t conn, nd_quic_conn_stats *out)
     for (int i = 0; i < ND_QUIC_STREAMS; i++)
         if (c->out[i].sent != c->out[i].acked && c->out[i].moved < moved)
             moved = c->out[i].moved;
-    *out =
-        (nd_quic_conn_stats){info.smoothed_rtt, info.cwnd, info.bytes_in_flight, now - moved, c->datagram, c->remote};
+    *out = (nd_quic_conn_stats){.rtt_ns = info.smoothed_rtt,
+                                .window = info.cwnd,
+                                .in_flight = info.bytes_in_flight,
+                                .min_rtt_ns = info.min_rtt == UINT64_MAX ? 0 : info.min_rtt,
+                                .datagrams_out = c->datagrams_out,
+                                .datagrams_in = c->datagrams_in,
+                                .stalled_ns = now - moved,
+                                .datagram_bytes = c->datagram,
+                                .remote = c->remote};
     return 0;
 }

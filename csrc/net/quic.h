@@ -33,8 +33,10 @@ typedef struct nd_quic_stats {
 
 typedef struct nd_quic_conn_stats {
     uint64_t rtt_ns, window, in_flight;
-    uint64_t stalled_ns;     /* the longest wait of a stream for an acknowledgement */
-    uint32_t datagram_bytes; /* the datagram size currently in use */
+    uint64_t min_rtt_ns;                  /* 0 = not measured */
+    uint64_t datagrams_out, datagrams_in; /* without the MTU probes that were sent */
+    uint64_t stalled_ns;                  /* the longest wait of a stream for an acknowledgement */
+    uint32_t datagram_bytes;              /* the datagram size currently in use */
     nd_udp_addr remote;
 } nd_quic_conn_stats;
 

@@ -439,6 +439,7 @@ void conn_receive_packet(struct conn *c, const nd_udp_datagram *d, const nd_udp_
     }
     ngtcp2_path path = make_path(c->q, from);
     c->now = now;
+    c->datagrams_in++;
     if (c->unacked_datagrams++ == 0)
         c->first_unacked_at = now;
     add_to_work_list(c);

@@ -100,6 +100,7 @@ struct conn {
     bool again;                 /* much was delivered, so another turn must send the peer its credit */
     uint64_t losses;            /* lost packets at the last check */
     struct flight_limit limit;
+    uint64_t datagrams_out, datagrams_in;
     uint64_t unpaced;       /* bytes sent since ngtcp2 last paced it */
     uint64_t unsent_credit; /* consumed bytes whose credit may not have been sent */
     int64_t why;

@@ -307,6 +307,7 @@ void conn_transmit(struct conn *c, uint64_t now)
         add_to_batch(c, &b, &ps.path, (uint32_t)n);
         sent += (uint64_t)n;
         c->limit.packets++;
+        c->datagrams_out++;
         if (sent >= TURN_BYTES) {
             c->more = conn_has_data(c);
             break;

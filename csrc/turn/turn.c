@@ -183,6 +183,8 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     return nd_engine_flush(e, now_us);
 }
 
+void nd_engine_set_distance(nd_engine *e, uint32_t distance_ms) { e->waits.admission.distance_ms = distance_ms; }
+
 void nd_engine_begin_drain(nd_engine *e) { e->leaving = true; }
 
 uint32_t nd_engine_dismiss(nd_engine *e, uint32_t whom, uint64_t now_us)

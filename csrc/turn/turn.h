@@ -39,6 +39,9 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us);
 int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us);         /* deadline sweep; call every 100 ms or so */
 const uint64_t *nd_engine_vshard_command_counts(const nd_engine *e); /* by vShard, how many commands were run here */
 
+/* The time that a write may spend on the way between nodes, which admission does not take for a queue. */
+void nd_engine_set_distance(nd_engine *e, uint32_t distance_ms);
+
 void nd_engine_begin_drain(nd_engine *e); /* from now on, a reply that leaves a client idle closes its connection */
 #define ND_DISMISS_IDLE_CLIENTS 0         /* those that are blocked, or between two pipelines */
 #define ND_DISMISS_CLIENTS 1

@@ -20,7 +20,7 @@ from nodedb_node.membership.swim.messages import MemberState as Liveness
 from nodedb_node.native.metrics import CommandRow, ProcessCounters
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import MoveProgress
-from nodedb_node.rpc.reports import NodeReport
+from nodedb_node.rpc.reports import LinkQuality, NodeReport
 from nodedb_node.transport.board import TransportStatus
 
 
@@ -158,6 +158,7 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     members: Mapping[
         str, MemberLiveness
     ] = {}  # SWIM states by node id; omits nodes whose state is unknown, and older versions
+    links: Mapping[int, LinkQuality] = {}  # by the other node's number
     catching_up: tuple[int, ...] = ()  # groups whose replica here has not caught up since its worker started
     datagram_refusals: Mapping[str, int] = {}  # counts of rejected SWIM datagrams, by reason
     moves: tuple[MoveProgress, ...] = ()  # the whole cluster's moves; read only together with resource usage

@@ -30,7 +30,7 @@ from nodedb_node.membership.mirrors import MirroringStatus
 from nodedb_node.partition import groups_of_worker
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import MoveProgress
-from nodedb_node.rpc.reports import NodeReport, PlacementReport, WorkerState
+from nodedb_node.rpc.reports import LinkQuality, NodeReport, PlacementReport, WorkerState
 from nodedb_node.transport import board
 from nodedb_node.transport.board import TransportStatus
 
@@ -47,6 +47,7 @@ class FactsCollector:
         self.cluster = boot.cluster
         self.reports: Callable[[], Mapping[str, NodeReport]] = dict  # returns the other nodes' reports
         self.members: Callable[[], Mapping[str, MemberLiveness]] = dict
+        self.links: Callable[[], list[LinkQuality]] = list
         self.catching_up: Callable[[], tuple[int, ...]] = tuple
         self.datagram_refusals: Mapping[str, int] = {}
         self.placement: Callable[[], tuple[tuple[MoveProgress, ...], tuple[VShardRow, ...]]] = lambda: ((), ())
@@ -97,6 +98,7 @@ class FactsCollector:
             cluster=self.cluster,
             reports=self.reports(),
             members=self.members(),
+            links={link.node: link for link in self.links()},
             catching_up=self.catching_up(),
             datagram_refusals=dict(self.datagram_refusals),
             moves=moves,
@@ -118,6 +120,7 @@ class FactsCollector:
             disk_used_bytes=disk.used_bytes,
             disk_spare_bytes=max(0, disk.free_bytes - boot.config.wal.floor_bytes),
             data_bytes=data_bytes,
+            leader_zones=tuple(boot.config.placement.leader_zones),
         )
 
     def _read_lane_stats(self) -> tuple[tuple[str, TransportStatus], ...]:

@@ -204,6 +204,7 @@ class NodeStatus(Struct, frozen=True, kw_only=True):
     report: its own report; None if it has not replied recently.
     liveness: alive, suspect or dead, for `liveness_seconds`; empty if unknown, or if its version lacks SWIM.
     indirect: it replies to probes only through other nodes.
+    round_trip_us, packet_loss: of the lane from here to it, with the loss as a fraction; None if unknown.
     """
 
     number: int
@@ -218,6 +219,8 @@ class NodeStatus(Struct, frozen=True, kw_only=True):
     liveness: str = ""
     liveness_seconds: float | None = None
     indirect: bool = False
+    round_trip_us: int | None = None
+    packet_loss: float | None = None
     workers: int = 0  # 0 in documents of older versions, where all nodes have the same number of workers
     wanted_workers: int = 0  # the worker count that `node workers` requested; 0 = none
     worker_groups: tuple[tuple[int, ...], ...] = ()  # for each of its workers, the groups of which it has a replica
@@ -490,6 +493,7 @@ def _node_statuses(now: NodeFacts, own: NodeReport) -> Iterator[NodeStatus]:
         here = node.node_id == now.node_id
         report = own if here else now.reports.get(node.node_id)
         member = MemberLiveness(Liveness.ALIVE, now.uptime_seconds) if here else now.members.get(node.node_id)
+        link = now.links.get(node.number)
         yield NodeStatus(
             number=node.number,
             node_id=node.node_id,
@@ -503,6 +507,8 @@ def _node_statuses(now: NodeFacts, own: NodeReport) -> Iterator[NodeStatus]:
             liveness=member.state.name.lower() if member else "",
             liveness_seconds=round(member.seconds, 1) if member else None,
             indirect=member is not None and member.indirect,
+            round_trip_us=link.round_trip_us if link else None,
+            packet_loss=link.loss if link else None,
             workers=now.cluster.workers_of(node) if now.cluster else 0,
             wanted_workers=node.wanted_workers,
             worker_groups=_groups_per_worker(now.cluster, node.number, report) if now.cluster else (),

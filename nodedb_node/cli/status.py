@@ -230,7 +230,7 @@ WORKER_COLUMNS = (
 
 NODE_COLUMNS = (
     *("node", "state", "clients", "workers reached", "groups led", "entries behind"),
-    *("cmd/s", "disk free", "version", "id", "liveness"),
+    *("cmd/s", "disk free", "version", "id", "liveness", "round trip", "loss"),
 )
 
 
@@ -248,6 +248,8 @@ def node_table_row(node: NodeStatus, workers: int) -> tuple[str, ...]:
         told.version if told else "-",
         node.node_id[:12],
         f"{node.liveness} for {format_duration(node.liveness_seconds or 0)}" if node.liveness else "-",
+        "-" if node.round_trip_us is None else f"{node.round_trip_us / 1000:.1f} ms",
+        "-" if node.packet_loss is None else f"{node.packet_loss:.1%}",
     )
 
 

@@ -300,6 +300,7 @@ class ControlProcess:
         limits = self._boot.config.placement
         balancer = PlacementBalancer(limits, self._membership, found, liveness, self._replica_states, self._own_report)
         self._sources.placement = balancer.summary
+        self._sources.links = lambda: [link for state in self._users.worker_states.values() for link in state.links]
         self._has_peers.set()
         return balancer
 

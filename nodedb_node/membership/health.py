@@ -1,4 +1,5 @@
-"""Decides whether this node is unfit to lead: its disk or links are slow, or it lacks a worker. Pure.
+"""Decides whether this node is unfit to lead: its disk or links are slow, it loses many packets, or it lacks a
+worker. Pure.
 
 A node is slow only in comparison with a majority, so nothing changes when all nodes are equally slow, or when the
 others cannot commit without it. It becomes slow within seconds, and recovers only after a longer time, which doubles
@@ -23,10 +24,12 @@ class Latencies(Struct, frozen=True):
 
     disk_us: int | None = None  # the latency of a small synced write
     link_us: int | None = None  # the round trip to the nearest peer
+    loss_ppm: int | None = None  # the lost packets in a million, on the best link
 
 
 class SlownessDetector:
-    """Decides whether the disk or a link is slow. Latencies up to `limit_us` never count; 0 disables the check."""
+    """Decides whether the disk or a link is slow. Latencies up to `limit_us` never count; 0 disables the check.
+    It judges the loss of packets likewise, with parts per million in place of microseconds."""
 
     def __init__(self, limit_us: int) -> None:
         self.slow = False

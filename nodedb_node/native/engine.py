@@ -476,6 +476,10 @@ class Engine:
     def pending(self) -> int:
         return int(lib.nd_engine_pending_count(self.handle))
 
+    def set_distance(self, distance_ms: int) -> None:
+        """Sets the time that a write may spend between nodes, which admission does not take for a queue."""
+        lib.nd_engine_set_distance(self.handle, distance_ms)
+
     def begin_drain(self) -> None:
         """Makes each client's connection close after its next reply that leaves no other pending."""
         lib.nd_engine_begin_drain(self.handle)

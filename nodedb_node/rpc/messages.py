@@ -58,6 +58,7 @@ class Type(IntEnum):
     HASH_REPORT = 56  # the hashes of the sender's replicas: Report of workers/shard/replica_comparison.py
     LEAVING = 57  # the sender shuts down; answered once the receiver has no more commands under way to it
     REAPED = 58  # from a control process to a worker: a `ReapedWorker`
+    DATAGRAMS = 59  # asks worker 0 how many datagrams it has counted on this connection: membership/loss.py
 
 
 class ReapedWorker(Struct, frozen=True, array_like=True):

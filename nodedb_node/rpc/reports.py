@@ -60,6 +60,14 @@ class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     cpu_us: tuple[int, ...] = ()  # each vShard's time in commands per second; empty if none, or from an older node
 
 
+class LinkQuality(Struct, frozen=True, omit_defaults=True):
+    """The network between this node and another."""
+
+    node: int
+    round_trip_us: int
+    loss: float | None = None  # the recent share of lost packets; None if it is not known
+
+
 class WorkerState(Struct, frozen=True, omit_defaults=True):
     """A worker's groups, and its load during the last few seconds."""
 
@@ -69,6 +77,7 @@ class WorkerState(Struct, frozen=True, omit_defaults=True):
     forwarded_per_second: float = 0.0
     maxmemory: int = 0  # the whole node's limit; 0 = no limit
     sequencer_cores: float = 0.0  # the part of `cores` that orders distributed transactions
+    links: tuple[LinkQuality, ...] = ()  # only worker 0 measures them
 
 
 class PlacementReport(Struct, frozen=True, kw_only=True):
@@ -81,6 +90,7 @@ class PlacementReport(Struct, frozen=True, kw_only=True):
     disk_spare_bytes: int = 0  # available above the floor at which writes stop
     data_bytes: int = 0  # the total size of keys and values
     unreached: tuple[int, ...] = ()  # nodes that are alive, but reply to this one only through others
+    leader_zones: tuple[str, ...] = ()  # the node's own setting
 
     @property
     def groups(self) -> list[GroupState]:

@@ -58,6 +58,9 @@ class NetworkPath(Struct, frozen=True):
     datagram_bytes: int  # the largest datagram size in use
     rtt_s: float  # the smoothed round-trip time; 0 = not measured
     stalled_s: float = 0.0  # the longest time for which a stream has had data in flight, and none of it acknowledged
+    min_rtt_s: float = 0.0  # the shortest round trip so far, which includes no queue; 0 = not measured
+    datagrams_out: int = 0
+    datagrams_in: int = 0
 
 
 class QuicBackend(Protocol):

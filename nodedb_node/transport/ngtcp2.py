@@ -124,7 +124,15 @@ class NativeQuic:
         out = ffi.new("nd_quic_conn_stats *")
         if lib.nd_quic_conn_stats_get(self._handle, conn, out) != 0:
             return NetworkPath(("", 0), 0, 0.0)
-        return NetworkPath(decode_host_and_port(out.remote), out.datagram_bytes, out.rtt_ns / 1e9, out.stalled_ns / 1e9)
+        return NetworkPath(
+            address=decode_host_and_port(out.remote),
+            datagram_bytes=out.datagram_bytes,
+            rtt_s=out.rtt_ns / 1e9,
+            stalled_s=out.stalled_ns / 1e9,
+            min_rtt_s=out.min_rtt_ns / 1e9,
+            datagrams_out=out.datagrams_out,
+            datagrams_in=out.datagrams_in,
+        )
 
     def stats(self) -> CarrierStats:
         out = ffi.new("nd_quic_stats *")

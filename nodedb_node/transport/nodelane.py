@@ -32,6 +32,7 @@ from nodedb_node.metadata.limits import SESSIONS_RENEWED_S
 from nodedb_node.transport.peer_port import PeerPort
 
 if TYPE_CHECKING:
+    from nodedb_node.transport.carrier import NetworkPath
     from nodedb_node.transport.interface import ReceivedMessage, Transport
     from nodedb_node.transport.quic import Credentials, Endpoint
     from nodedb_node.transport.rdma.windows import ReceiveWindows
@@ -100,6 +101,19 @@ class ProcessTransport:
         """Returns QUIC's estimate for the nearest peer, or None if there is none."""
         paths = self.endpoint.paths() if self.endpoint is not None else []
         return min((round(path.rtt_s * 1e6) for path in paths if path.rtt_s), default=None)
+
+    def longest_distance_s(self) -> float:
+        """Returns the round trip to the farthest peer, without the time in queues."""
+        paths = self.endpoint.paths() if self.endpoint is not None else []
+        return max((path.min_rtt_s for path in paths), default=0.0)
+
+    def link_to(self, peer: NodeId, lane: Process) -> int | None:
+        """Returns the number of the connection to a peer's process, or None if there is none."""
+        return None if self.endpoint is None else self.endpoint.hub.link_of(peer, lane)
+
+    def path(self, link: int | None) -> NetworkPath | None:
+        """Returns the state of a connection's path, or None if it has ended."""
+        return None if self.endpoint is None or link is None else self.endpoint.path_of_link(link)
 
     def join(self, members: PeerEventHandler) -> None:
         """Passes the lane's one-way messages and peer events to `members` from now on."""

@@ -123,6 +123,9 @@ class LaneConnection(QuicConnection):
     def rtt_s(self) -> float:
         return self._loss._rtt_smoothed if self._loss._rtt_initialized else 0.0
 
+    def min_rtt_s(self) -> float:
+        return self._loss._rtt_min if self._loss._rtt_initialized else 0.0
+
     def _initialize(self, peer_cid: bytes) -> None:
         super()._initialize(peer_cid)
         if not self._is_client:
@@ -140,7 +143,7 @@ class Conn:
 
     __slots__ = (
         *("addr", "cids", "closing", "dialled", "done", "due", "heard", "number", "over", "ping_at", "quic", "repeats"),
-        *("shown", "suspect", "until"),
+        *("datagrams_in", "datagrams_out", "shown", "suspect", "until"),
     )
 
     def __init__(
@@ -160,6 +163,7 @@ class Conn:
         self.suspect = 0.0  # when ICMP last reported the peer's port as unreachable
         self.closing: list[bytes] = []
         self.repeats = 0
+        self.datagrams_out = self.datagrams_in = 0
 
 
 class PyQuic:
@@ -280,7 +284,15 @@ class PyQuic:
         found = self._conns.get(conn)
         if found is None:
             return NetworkPath(("", 0), 0, 0.0)
-        return NetworkPath(found.addr, SMALLEST_MAX_DATAGRAM_SIZE, found.quic.rtt_s(), found.quic.stalled_s())
+        return NetworkPath(
+            address=found.addr,
+            datagram_bytes=SMALLEST_MAX_DATAGRAM_SIZE,
+            rtt_s=found.quic.rtt_s(),
+            stalled_s=found.quic.stalled_s(),
+            min_rtt_s=found.quic.min_rtt_s(),
+            datagrams_out=found.datagrams_out,
+            datagrams_in=found.datagrams_in,
+        )
 
     def stats(self) -> CarrierStats:
         self._stats.handshaking = sum(not (conn.dialled or conn.done) for conn in self._conns.values())
@@ -346,6 +358,7 @@ class PyQuic:
                     self._udp.send(addr, part, len(part))
             return
         conn.heard = now
+        conn.datagrams_in += 1
         conn.ping_at = now + KEEPALIVE_S
         self._touched[conn.number] = conn
         try:
@@ -372,6 +385,7 @@ class PyQuic:
         if conn.quic.ended:
             return
         datagrams = conn.quic.datagrams_to_send(now)
+        conn.datagrams_out += len(datagrams)
         first = 0
         while first < len(datagrams):
             size, addr, last = len(datagrams[first][0]), datagrams[first][1], first + 1
@@ -521,7 +535,7 @@ def missing_aioquic_attributes() -> list[str]:
     made.connect(("127.0.0.1", 1), 0.0)
     attributes: tuple[tuple[Any, tuple[str, ...]], ...] = (
         (made, RELIED_ON),
-        (made._loss, ("_rtt_initialized", "_rtt_smoothed")),
+        (made._loss, ("_rtt_initialized", "_rtt_min", "_rtt_smoothed")),
         (made.tls, ("_peer_certificate", "_peer_certificate_chain", "_request_client_certificate", "session_resumed")),
         (made._host_cids[0], ("stateless_reset_token", "was_sent", "cid")),
     )

@@ -243,6 +243,10 @@ class Endpoint:
         """Returns the current state of the connection's network path."""
         return self.carrier.path(conn.number)
 
+    def path_of_link(self, link: int) -> NetworkPath | None:
+        conn = self._by_link.get(link)
+        return None if conn is None else self.path(conn)
+
     def paths(self) -> list[NetworkPath]:
         """Returns the paths of all open connections."""
         return [self.path(conn) for conn in self.connections()]

@@ -99,6 +99,27 @@ static void only_a_lasting_delay_counts_as_latency(void)
     ND_ASSERT(a.latency_ms == 5);
 }
 
+/* A pipeline sends all that is admitted to leaders whose replies take 140 ms. No write is ever alone. */
+static void distance_is_no_queue(void)
+{
+    nd_engine *e = calloc(1, sizeof *e);
+    admission *a = &e->waits.admission;
+    e->cfg.admit_bytes_min = 262144;
+    e->cfg.gather_bytes_max = 1 << 26;
+    a->distance_ms = 140;
+    for (int round = 0; round < 100; round++) {
+        admission_update_limit(e);
+        a->bytes = a->limit;
+        admission_resume_waiting(e);
+        e->now_us += 140000;
+        a->completed += a->bytes;
+        a->bytes = 0;
+        admission_resume_waiting(e);
+    }
+    ND_ASSERT(a->limit >= e->cfg.gather_bytes_max / 2);
+    free(e);
+}
+
 static void waiting_connections_resume_in_batches(void)
 {
     admission a = {.limit = 100000, .bytes = 99000, .completed = 1000};
@@ -179,6 +200,7 @@ int main(void)
     an_excess_of_large_commands_drains();
     long_batches_do_not_count_as_latency();
     only_a_lasting_delay_counts_as_latency();
+    distance_is_no_queue();
     waiting_connections_resume_in_batches();
     the_minimum_follows_the_speed_of_the_disk();
     a_distant_disk_keeps_its_throughput();

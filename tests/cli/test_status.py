@@ -23,7 +23,7 @@ from nodedb_node.config import Config, HttpSection, NodeSection
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import open_data_dir
 from nodedb_node.membership.swim.messages import MemberState as Liveness
-from nodedb_node.rpc.reports import NodeReport
+from nodedb_node.rpc.reports import LinkQuality, NodeReport
 from tests.admin.example import CLUSTER, block, histogram, node, process, with_worker
 
 
@@ -58,14 +58,14 @@ def shown(made: object) -> str:
 def test_the_nodes_of_a_cluster_with_who_leads_and_who_is_behind() -> None:
     second = NodeReport(version="1.2.4", ready=False, reason="disk: full", commands_per_second=7.0, led=0)
     members = {"o" * 40: MemberLiveness(Liveness.ALIVE, 7, indirect=True), "p" * 40: MemberLiveness(Liveness.DEAD, 9)}
-    facts = node(cluster=CLUSTER, reports={"o" * 40: second}, members=members)
+    facts = node(cluster=CLUSTER, reports={"o" * 40: second}, members=members, links={2: LinkQuality(2, 1500, 0.021)})
     text = shown(build_status_document(facts, None)).splitlines()
     at = next(number for number, line in enumerate(text) if line.startswith("node  "))
     own = ["1", "(this)", "NOT", "READY", "10.0.0.1:6379", "2", "of", "2", "2", "-", "-", "512.0", "GiB", "1.2.3"]
     assert text.pop(at + 4).startswith("node 2 is alive, but this node cannot reach it")
     assert text.pop(at + 4).startswith("node 3 is down")
     assert [line.split() for line in text[at + 1 : at + 6]] == [
-        [*own, "n" * 12, "alive", "for", "1", "min", "0", "s"],
+        [*own, "n" * 12, "alive", "for", "1", "min", "0", "s", "-", "-"],
         [
             "2",
             "NOT",
@@ -82,8 +82,27 @@ def test_the_nodes_of_a_cluster_with_who_leads_and_who_is_behind() -> None:
             "for",
             "7",
             "s",
+            *("1.5", "ms", "2.1%"),
         ],
-        ["3", "NO", "ANSWER", "10.0.0.3:6379", "NONE", "0", "-", "-", "-", "-", "p" * 12, "dead", "for", "9", "s"],
+        [
+            "3",
+            "NO",
+            "ANSWER",
+            "10.0.0.3:6379",
+            "NONE",
+            "0",
+            "-",
+            "-",
+            "-",
+            "-",
+            "p" * 12,
+            "dead",
+            "for",
+            "9",
+            "s",
+            "-",
+            "-",
+        ],
         ["some", "groups", "have", "no", "leader", "that", "is", "reachable"],
         ["node", "2", "is", "not", "ready:", "disk:", "full"],
     ]

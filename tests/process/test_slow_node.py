@@ -1,4 +1,4 @@
-"""One node of three has a slow disk or slow links."""
+"""One node of three has a slow disk or slow links, or loses packets."""
 
 # Proves: R30
 
@@ -31,12 +31,17 @@ def test_a_slow_node_leads_nothing_until_it_recovers(tmp_path):
                 client.incr("key")
             return why in cluster.readiness_problem(1) and not cluster.count_led_groups(1)[1]
 
+        delays.set(0, 0, loss_percent=25)
+        wait_for(lambda: is_excluded("links are") and "packet loss" in cluster.log_of(1), "the loss to be found", 120)
+        assert all(node.packet_loss for node in cluster.document(1).nodes if not node.here)
+        assert not any("packet loss" in cluster.log_of(node) for node in (2, 3))
         delays.set(800, 0)
         wait_for(lambda: is_excluded("disk is much slower"), "the slow disk to be found", 120)
         listing = "node", "list", "--data-dir", str(cluster.data_dir(3))
         wait_for(lambda: "node 1 is not ready: speed" in run_verb(*listing), "another node to name it", 120)
         delays.set(0, 400)
-        wait_for(lambda: is_excluded("links are much slower"), "the slow links to be found", 120)
+        wait_for(lambda: "resource=links" in cluster.log_of(1), "the slow links to be found", 120)
+        wait_for(lambda: is_excluded("links are much slower"), "the node to be excluded", 120)
         delays.set(0, 0)
         wait_for(
             lambda: not cluster.readiness_problem(1) and cluster.count_led_groups(1)[1], "node 1 to lead again", 120

@@ -1,5 +1,5 @@
 /* delays.c: a preloaded library that delays syncs and datagrams, for delays.py. The file that ROUNDS_DELAYS names has
- * both delays in microseconds, and may change while the process runs. */
+ * both delays in microseconds and the percentage of datagrams to drop, and may change while the process runs. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 static volatile struct {
-    unsigned sync_us, link_us;
+    unsigned sync_us, link_us, loss_percent;
 } *delays;
 
 __attribute__((constructor)) static void map_delays(void)
@@ -85,6 +85,8 @@ ssize_t sendmsg(int fd, const struct msghdr *m, int flags)
 {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     const struct sockaddr_in *to = m->msg_name;
+    if (to && to->sin_family == AF_INET && m->msg_iovlen == 1 && random() % 100 < delays->loss_percent)
+        return m->msg_iov->iov_len;
     if (!delays->link_us || !to || to->sin_family != AF_INET || m->msg_iovlen != 1 || m->msg_controllen > 64)
         return syscall(SYS_sendmsg, fd, m, flags);
     pthread_once(&once, start_sender);

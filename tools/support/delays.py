@@ -6,7 +6,9 @@ import struct
 import subprocess
 from pathlib import Path
 
-MICROSECONDS = struct.Struct("II")  # the layout of the delays' file: the delay of a sync, and that of a datagram
+LAYOUT = struct.Struct(
+    "III"
+)  # of the delays' file: microseconds for a sync and for a datagram, and the loss in percent
 
 
 class InjectedDelays:
@@ -23,7 +25,7 @@ class InjectedDelays:
             "NODEDB_WAL_BACKEND": "thread",  # the library cannot delay io_uring
         }
 
-    def set(self, sync_ms: float, datagram_ms: float = 0) -> None:
+    def set(self, sync_ms: float, datagram_ms: float = 0, loss_percent: int = 0) -> None:
         """Changes the delays at once, also in running nodes."""
         with self._file.open("r+b") as file:  # in place, as the nodes have mapped it
-            file.write(MICROSECONDS.pack(int(sync_ms * 1000), int(datagram_ms * 1000)))
+            file.write(LAYOUT.pack(int(sync_ms * 1000), int(datagram_ms * 1000), loss_percent))

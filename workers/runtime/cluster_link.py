@@ -40,8 +40,10 @@ from workers.tasks import Tasks
 if TYPE_CHECKING:
     from workers.shard.member_lanes import MemberLanes
     from workers.shard.reconciler import PlacementReconciler
+    from workers.shard.reporter import StatusReporter
 
 TICK_S = 1.0
+WRITE_ROUND_TRIPS = 2  # to the leader, and from there to its nearest follower, which is no farther than this node
 FETCH_MS = 30_000  # deadline for fetching a shared document, which can be 16 MiB
 
 
@@ -146,6 +148,7 @@ class ClusterLink:
     def _tick(self) -> None:
         assert self.lane is not None
         self.lane.tick()
+        self.engine.set_distance(int(WRITE_ROUND_TRIPS * self.lane.longest_distance_s() * 1000))
         self.sessions.rules.deliver_pending()  # this worker may have become the leader of more groups
         self.schedule_tick()
 
@@ -193,18 +196,26 @@ class ClusterLink:
         lane.later[Type.LEAVING] = members.on_member_leaving
         lane.transfers = members.transfers
         if boot.worker == 0:
-            self._monitor_health(lane, members)
+            self._monitor_health(lane, members, reporter)
         lane.join(members)
         lane.tick()
 
-    def _monitor_health(self, lane: ProcessTransport, members: MemberLanes) -> None:
+    def _monitor_health(self, lane: ProcessTransport, members: MemberLanes, reporter: StatusReporter) -> None:
         from nodedb_node.rpc.messages import Type
         from workers.shard.health_monitor import REQUEST_MS, HealthMonitor
+        from workers.shard.link_monitor import LinkMonitor
 
+        links = LinkMonitor(
+            lambda: self.boot().others, lane, lambda node: members.ask(node, 0, Type.DATAGRAMS, b"", REQUEST_MS)
+        )
+        reporter.links = lambda: links.links
+        lane.answers[Type.DATAGRAMS] = links.encode_counts_reply
+        self._tasks.start(links.run())
         monitor = HealthMonitor(
             self.boot,
             self.shm,
             lane.shortest_round_trip_us,
+            links.least_loss_ppm,
             unreachable=lambda: members.unreachable_nodes(0),
             request=lambda node: members.ask(node, 0, Type.HEALTH, b"", REQUEST_MS),
         )

@@ -1,7 +1,7 @@
 """Compares the node's disk and links with its peers', in worker 0, and publishes the verdict in the worker's metrics.
 
 Leadership, readiness and the Sentinel port all read that one verdict. Nothing is probed or sent until a log or the
-lanes are slower than their limit. Does I/O: the event loop and the disk probe.
+lanes are worse than their limit. Does I/O: the event loop and the disk probe.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ class HealthMonitor:
         boot: Callable[[], BootParams],
         shm: SharedMemory,
         link_us: Callable[[], int | None],
+        loss_ppm: Callable[[], int | None],
         unreachable: Callable[[], frozenset[int]],
         request: Callable[[int], Awaitable[bytes]],
     ) -> None:
@@ -40,6 +41,8 @@ class HealthMonitor:
             SlownessDetector(limits.slow_disk_ms * 1000),
             SlownessDetector(limits.slow_link_ms * 1000),
         )
+        self._loss_ppm = loss_ppm
+        self._loss = SlownessDetector(limits.slow_loss_percent * 10_000)
         self._probe = DiskProbe(boot().worker_dir)
         self._workers = [shm.metrics(number + 1) for number in range(boot().workers)]
         self._syncs = [(0, 0)] * len(self._workers)  # each log's count and total duration, at the last check
@@ -49,18 +52,33 @@ class HealthMonitor:
 
     async def run(self) -> None:
         while True:
-            self._workers[0].slow_disk, self._workers[0].slow_links = self._disk.slow, self._links.slow
+            self._workers[0].slow_disk = self._disk.slow
+            self._workers[0].slow_links = self._links.slow or self._loss.slow
             await asyncio.sleep(INTERVAL_S)
-            if self._disk.needs_comparison(self._slowest_log_us()) or self._links.needs_comparison(self._link_us()):
+            if self._needs_comparison():
                 own, peers = (
                     self._measure_latencies(),
                     await asyncio.gather(*map(self._fetch_node_latencies, self._peers())),
                 )
                 _update_slow_verdict(self._disk, "disk", own.disk_us, [peer.disk_us for peer in peers])
                 _update_slow_verdict(self._links, "links", own.link_us, [peer.link_us for peer in peers])
+                _update_slow_verdict(
+                    self._loss,
+                    "packet loss",
+                    own.loss_ppm,
+                    [peer.loss_ppm for peer in peers],
+                    ("loss_ppm", "peers_ppm"),
+                )
+
+    def _needs_comparison(self) -> bool:
+        return (
+            self._disk.needs_comparison(self._slowest_log_us())
+            or self._links.needs_comparison(self._link_us())
+            or self._loss.needs_comparison(self._loss_ppm())
+        )
 
     def _measure_latencies(self) -> Latencies:
-        return Latencies(self._probe.measure(), self._link_us())
+        return Latencies(self._probe.measure(), self._link_us(), self._loss_ppm())
 
     def _slowest_log_us(self) -> int:
         """Returns the highest mean duration of a log's appends since the last call, or the age of an unfinished one."""
@@ -83,12 +101,16 @@ class HealthMonitor:
 
 
 def _update_slow_verdict(
-    verdict: SlownessDetector, resource: str, own_us: int | None, peers_us: list[int | None]
+    verdict: SlownessDetector,
+    resource: str,
+    own: int | None,
+    peers: list[int | None],
+    log_fields: tuple[str, str] = ("latency_us", "peers_us"),
 ) -> None:
     was_slow = verdict.slow
-    verdict.update(now_us(), own_us, peers_us)
+    verdict.update(now_us(), own, peers)
     if verdict.slow and not was_slow:
         line = "this node is much slower than its peers, which take over its groups"
-        log.warning(line, resource=resource, latency_us=own_us, peers_us=peers_us)
+        log.warning(line, resource=resource, **dict(zip(log_fields, (own, peers), strict=True)))
     elif was_slow and not verdict.slow:
         log.info("this node is no longer slower than its peers", resource=resource)

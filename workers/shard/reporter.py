@@ -20,7 +20,7 @@ from nodedb_node.multiraft.snapshot.carrier import TransportChoice
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import LEADER
 from nodedb_node.raft.progress import Progress
-from nodedb_node.rpc.reports import GroupState, LearnerProgress, WorkerState
+from nodedb_node.rpc.reports import GroupState, LearnerProgress, LinkQuality, WorkerState
 from workers.shard.eviction import Eviction
 from workers.shard.load_sampler import LoadSampler
 
@@ -40,6 +40,7 @@ class StatusReporter:
         self._log, self._sampler, self._eviction = raft_log, sampler, eviction
         self._metrics, self._send, self._way = metrics, send, way
         self._told: WorkerState | None = None
+        self.links: Callable[[], tuple[LinkQuality, ...]] = tuple
 
     def force_next_report(self) -> None:
         """Makes the next report unconditional, because control has restarted."""
@@ -56,7 +57,11 @@ class StatusReporter:
         self._eviction.set_counted_vshards(run for group, run in vshards.items() if group in voting)
         sequencer_cores = self._metrics.orders_busy_permille / 1000
         state = replace(
-            self._sampler.worker, groups=states, maxmemory=self._eviction.maxmemory, sequencer_cores=sequencer_cores
+            self._sampler.worker,
+            groups=states,
+            maxmemory=self._eviction.maxmemory,
+            sequencer_cores=sequencer_cores,
+            links=self.links(),
         )
         if state != self._told and self._send(documents.WORKER_STATE, 0, encode(state)):
             self._told = state
