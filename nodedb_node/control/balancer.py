@@ -28,7 +28,7 @@ from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.membership.rules import Refused
 from nodedb_node.membership.swim.messages import MemberState
-from nodedb_node.placement import overview, planner, splits, table, tracker, workers
+from nodedb_node.placement import leader_zones, overview, planner, splits, table, tracker, workers
 from nodedb_node.placement.load import LoadMeter
 from nodedb_node.placement.overview import Overview, VShardRow
 from nodedb_node.placement.shares import describe_lack_of_capacity
@@ -132,6 +132,10 @@ class PlacementBalancer:
         again_s: how soon to plan again if a needed step cannot begin yet."""
         found = self._build_cluster_view()
         if await self._record_ended_moves(found):
+            return
+        if (zones := leader_zones.agreed_zones(found)) != found.cluster.leader_zones:
+            await self._commit_plan(found, lambda cluster: replace(cluster, leader_zones=zones))
+            log.info("the leader zones have changed", zones=",".join(zones) or "none")
             return
         plan = planner.make_plan(found, self._limits, wall_s(), self._meter.costs, self._meter.hot_workers)
         if plan.steps:

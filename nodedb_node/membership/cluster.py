@@ -8,6 +8,7 @@ multiraft/names.py translates between the two.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 from functools import lru_cache
 
@@ -127,6 +128,7 @@ class Cluster(Struct, frozen=True):
     recoveries: int = 0  # the number of recoveries to a single node, each of which may have truncated logs
     barred: dict[int, int] = {}  # nodes being cut off → the time until which operators' requests ignore them
     founding_level: int = 0  # the apply level at the founding, for defaults that only new clusters get; 0 = below 10
+    leader_zones: tuple[str, ...] = ()  # the zones that should lead, the most preferred first
 
     @property
     def count(self) -> int:
@@ -173,6 +175,18 @@ class Cluster(Struct, frozen=True):
     def bounds(self, node: Node) -> tuple[int, ...]:
         """The first vShard of each of the node's workers. A group runs in the worker that has its first vShard."""
         return bounds(self.groups, self.workers_of(node))
+
+    def zone_rank(self, zone: str) -> int:
+        """The zone's position in `leader_zones`. All other zones share the last."""
+        return self.leader_zones.index(zone) if zone in self.leader_zones else len(self.leader_zones)
+
+    def preferred_leaders(self, numbers: Iterable[int]) -> list[int]:
+        """Returns those of these nodes whose zone has the best rank among them, in ascending order."""
+        if not self.leader_zones:
+            return sorted(numbers)
+        zones = {node.number: node.zone for node in self.nodes}
+        ranks = {number: self.zone_rank(zones.get(number, "")) for number in numbers}
+        return sorted(number for number, rank in ranks.items() if rank == min(ranks.values()))
 
     def find_group_move(self, group: int) -> ReplicaMove | None:
         return next((move for move in self.moves if move.group == group), None)

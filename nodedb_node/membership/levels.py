@@ -127,6 +127,7 @@ SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/va
 
 GRAPH_DENSE_REPLIES = 14  # bitmaps of nodes without deleted ids: workers/engines/graph/algorithms/messages.py
 INDEPENDENT_REQUESTS = 14  # a leader keeps no order for other nodes: csrc/groups/queues/older_nodes.h
+LEADER_ZONES = 14  # the list of members names the zones that lead: nodedb_node/placement/leader_zones.py
 SQL_NOT_VALID = 14  # constraints whose older rows have not been checked: workers/engines/sql/schema/table.py
 SQL_KEPT_SNAPSHOTS = 14  # a read-only transaction keeps a snapshot: workers/engines/sql/session/read_only_snapshot.py
 

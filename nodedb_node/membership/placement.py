@@ -130,7 +130,8 @@ def next_placement_step(view: GroupView, cluster: Cluster) -> MembershipChange |
     if view.leader not in voters and heirs:  # transfer first: an election would take longer
         heirs = heirs - view.declining or heirs
         asked, turn = cluster.leaders.get(view.group), _planned_leader(view, cluster, voters)
-        return LeaderHandover(next((node for node in (asked, turn) if node in heirs), min(heirs)))
+        preferred = cluster.preferred_leaders(heirs)
+        return LeaderHandover(asked if asked in heirs else turn if turn in preferred else preferred[0])
     change = MembershipChange(
         promote=tuple(sorted(voters - view.voters)),
         demote=tuple(sorted((view.voters - voters) & following)),
@@ -154,17 +155,23 @@ def _choose_voters(view: GroupView, wanted: Sequence[int]) -> frozenset[int]:
 
 def _due_leader_transfer(view: GroupView, cluster: Cluster) -> LeaderHandover | None:
     """Returns the leader transfer that is due, or None. The operator's preferred node leads if it is a voter. Otherwise
-    the planned leader does, once all voters are reachable."""
+    the first healthy one of the leader zones does, and the planned leader once all voters are reachable."""
     asked = cluster.leaders.get(view.group)
-    if asked in view.voters:
-        return LeaderHandover(asked, asked=True) if asked in view.reached and asked != view.leader else None
-    if view.voters - view.reached - {view.leader}:
+    if asked == view.leader:
         return None
+    if asked in view.voters and asked in view.reached:
+        return LeaderHandover(asked, asked=True)
     turn = _planned_leader(view, cluster, view.voters)
+    preferred = cluster.preferred_leaders(((view.voters & view.reached) - view.declining) | {view.leader})
+    if view.leader not in preferred:
+        return LeaderHandover(turn if turn in preferred else preferred[view.group % len(preferred)])
+    if asked in view.voters or view.voters - view.reached - {view.leader}:
+        return None
     return LeaderHandover(turn) if turn != view.leader else None
 
 
 def _planned_leader(view: GroupView, cluster: Cluster, voters: frozenset[int]) -> int:
     """Returns the planned leader, or another voter if that node has no vote."""
     leader = planned_group_placement(cluster, view.group, view.lost).leader
-    return leader if leader in voters else sorted(voters)[view.group % len(voters)]
+    preferred = cluster.preferred_leaders(voters)
+    return leader if leader in preferred else preferred[view.group % len(preferred)]

@@ -92,7 +92,7 @@ def _balancing_moves_from(shares: PlanState, source: Worker) -> Iterator[tuple[G
         most = held[source] - group.size
         if not _may_rebalance(shares, group) or shares.is_asked_to_lead(group, node):
             continue
-        barred = shares.barred_zones(group, node)
+        barred = shares.zones_barred_for_balancing(group, node)
         for column in shares.workers_by_layout(group):
             for target in column:
                 if target in shares.receiving:
@@ -166,9 +166,9 @@ def _possible_leader_transfers(shares: PlanState, giver: Worker, size: int) -> l
     for group in _groups_with_transferable_leader(shares, giver):
         if group.size == size:
             cost = shares.costs[group.number]
-            for node in shares.holders[group.number]:
+            for node in shares.possible_leaders(group):
                 taker = shares.worker_for(node, group)
-                if node in shares.usable and _target_load_stays_low(shares, giver, taker, cost.lead - cost.follow):
+                if _target_load_stays_low(shares, giver, taker, cost.lead - cost.follow):
                     found.append((group, taker))
     return sorted(found, key=lambda row: shares.led.workers[row[1]])
 

@@ -206,11 +206,11 @@ def _ways_to_shift_load(shares: PlanState, source: Worker, group: GroupView) -> 
         return
     is_named = shares.survey.cluster.leaders.get(group.number) in holders
     if shares.leaders[group.number] == node and not is_named and len(holders) != PAIR:
-        others = (other for other in holders if other != node and other in shares.usable)
+        others = (other for other in shares.possible_leaders(group) if other != node)
         yield from ((True, shares.worker_for(other, group), cost.lead - cost.follow) for other in others)
     if source in shares.sending or shares.replica_cost(group, node) <= LEAST * shares.load[source]:
         return
-    barred = shares.barred_zones(group, node)
+    barred = shares.zones_barred_for_balancing(group, node)
     idle = [worker for column in shares.workers_by_layout(group) for worker in column if worker not in shares.receiving]
     able = [worker for worker in idle if shares.hosts[worker[0]].zone not in barred]
     able = [worker for worker in able if shares.can_take_replica(worker[0], group)]

@@ -1,8 +1,8 @@
 """The planner turns a view of the cluster into the steps that should begin now, each with its reason. Pure.
 
-It does the first of these that applies: repair, disk, count (count.py), load (load.py). Pausing, a backup, a group
-without a leader and a silent node hold back count and load, but never repair and disk. The planner remembers nothing,
-so any node can make the plan, and another one goes on when the leader of group 0 dies.
+It does the first of these that applies: repair, disk, copies for the leader zones, count (count.py), load (load.py).
+Pausing, a backup, a group without a leader and a silent node hold back the last three, but never repair and disk. The
+planner remembers nothing, so any node can make the plan, and another one goes on when the leader of group 0 dies.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from nodedb_node.config import PlacementSection
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import MoveCause
 from nodedb_node.membership.placement import has_five_voters
-from nodedb_node.placement import count, load
+from nodedb_node.placement import count, leader_zones, load
 from nodedb_node.placement.shares import GroupCpuCost, PlanState, Worker
 from nodedb_node.placement.steps import Step
 from nodedb_node.placement.survey import ClusterView, GroupView
@@ -45,6 +45,7 @@ def make_plan(
     cluster = survey.cluster
     shares = PlanState(survey, costs, limits, now_s)
     waiting, notes = list(_plan_repairs(shares)), list(_topology_warnings(survey))
+    notes += leader_zones.describe_problems(survey)
     if not shares.steps:
         notes += _plan_moves_off_full_disks(shares)
     urgent = any(
@@ -54,6 +55,7 @@ def make_plan(
         return Plan(tuple(shares.steps), (), tuple(waiting), tuple(notes))
     if gate := list(_balancing_blockers(survey)):
         return Plan((), (), tuple(waiting if cluster.paused else waiting + gate), tuple(notes))
+    notes += _plan_copies_for_leader_zones(shares)
     count.split_large_groups(shares)
     if not shares.steps:
         count.balance_replicas(shares)
@@ -200,3 +202,34 @@ def _move_largest_replica(shares: PlanState, worker: Worker, detail: str) -> boo
             return True
         possible = possible or bool(able)
     return possible
+
+
+# ---- leader zones ----
+
+
+def _plan_copies_for_leader_zones(shares: PlanState) -> Iterator[str]:
+    """Plans to give the leader zones a copy of every group. Yields a message for the groups that a zone cannot take."""
+    zones = {host.zone for host in shares.hosts.values()}
+    for zone in shares.required_zones:
+        stuck = []
+        for group in filter(shares.is_movable, shares.survey.groups):
+            if any(shares.hosts[node].zone == zone for node in shares.holders[group.number] if node in shares.hosts):
+                continue
+            if not (able := count.eligible_target_workers(shares, group, zones - {zone})):
+                stuck.append(group.number)
+            idle = [worker for worker in able if worker not in shares.receiving]
+            source = _spare_holder(shares, group)
+            if idle and source and shares.worker_for(source, group) not in shares.sending:
+                target = min(idle, key=shares.fullness)[0]
+                shares.plan_move(group, source, target, MoveCause.ZONE, f"leader zone {zone} has no copy")
+        if stuck:
+            yield f"no node of leader zone {zone} can take {format_numbered('group', stuck)}"
+
+
+def _spare_holder(shares: PlanState, group: GroupView) -> int:
+    """Returns the holder whose copy the leader zones and the spread over zones need least, or 0 if there is none."""
+    holders = [node for node in shares.holders[group.number] if node in shares.usable]
+    twins = {node: shares.other_zones(group, node)[shares.hosts[node].zone] for node in holders}
+    spare = [node for node in holders if twins[node] or shares.hosts[node].zone not in shares.required_zones]
+    spare = [node for node in spare if not shares.is_asked_to_lead(group, node)]
+    return max(spare, key=lambda node: (twins[node], shares.fullness(shares.worker_for(node, group))), default=0)

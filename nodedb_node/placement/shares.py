@@ -96,6 +96,9 @@ class PlanState:
         self._stalled = {(one.group, one.target) for one in cluster.undone if one.stalled and now_s < one.at_s + REST_S}
         lost = survey.lost
         self.usable = {n: host for n, host in self.hosts.items() if host.staying and host.serves and n not in lost}
+        present = {host.zone for host in self.usable.values()}
+        # The leader zones that should have a copy of every group, so that each can lead all of them.
+        self.required_zones = [zone for zone in cluster.leader_zones if zone in present][: cluster.replicas]
         self._alike = defaultdict[tuple[int, ...], list[int]](list)  # usable nodes, by their workers' vShard bounds
         for host in self.usable.values():
             self._alike[host.bounds].append(host.number)
@@ -127,6 +130,11 @@ class PlanState:
     def is_asked_to_lead(self, group: GroupView, node: int) -> bool:
         return self.survey.cluster.leaders.get(group.number) == node
 
+    def possible_leaders(self, group: GroupView) -> list[int]:
+        """The usable holders that balancing may choose to lead the group."""
+        preferred = self.survey.cluster.preferred_leaders(self.holders[group.number])
+        return [node for node in preferred if node in self.usable]
+
     def workers_by_layout(self, group: GroupView) -> Iterator[list[Worker]]:
         """Yields the usable workers that could hold the group, in one list per worker layout. Each list is sorted
         emptiest first when it is first requested."""
@@ -148,6 +156,13 @@ class PlanState:
         """The zones to which the source's copy cannot go without spreading the group less evenly."""
         others = self.other_zones(group, source)
         return {zone for zone, copies in others.items() if copies > others[self.hosts[source].zone]}
+
+    def zones_barred_for_balancing(self, group: GroupView, source: int) -> set[str]:
+        """Like `barred_zones`, but the only copy in a leader zone must also stay in that zone."""
+        zone = self.hosts[source].zone
+        if zone in self.required_zones and not self.other_zones(group, source)[zone]:
+            return {host.zone for host in self.hosts.values()} - {zone}
+        return self.barred_zones(group, source)
 
     def can_take_replica(self, node: int, group: GroupView, reserve: bool = True) -> bool:
         """Whether the node lacks the group, has room for it, reaches its leader, and has not just failed to copy it.
@@ -177,10 +192,11 @@ class PlanState:
         number = group.number
         self._count_group(group, -1)
         self.holders[number] = (target, *(node for node in self.holders[number] if node != source))
-        if self.leaders[number] == source:
-            heirs = (
-                [target] if cause is MoveCause.LOAD else [node for node in self.holders[number] if node in self.usable]
-            )
+        preferred = self.survey.cluster.preferred_leaders(self.holders[number])
+        if self.leaders[number] not in preferred:
+            heirs = [node for node in self.holders[number] if node in preferred and node in self.usable] or [target]
+            if cause is MoveCause.LOAD and target in heirs:
+                heirs = [target]
             self.leaders[number] = min(heirs, key=lambda node: self.led.workers[self.worker_for(node, group)])
         self._count_group(group, 1)
         self._mark_transfer_workers_busy(group, source, target)

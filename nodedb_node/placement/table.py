@@ -24,7 +24,7 @@ from nodedb_node.membership.cluster import (
     UndoneMove,
 )
 from nodedb_node.membership.rules import Refused, node_by_number, require_group_exists
-from nodedb_node.placement import sequencer
+from nodedb_node.placement import leader_zones, sequencer
 from nodedb_node.placement.steps import MoveReplica, Split, Step, TransferLeader
 
 REST_S = 600  # after a step for load, the planner leaves the group alone for this long
@@ -40,6 +40,10 @@ def reconcile_table_with_nodes(cluster: Cluster, now_s: int) -> Cluster:
     """Makes the table consistent with the list of nodes. Every change of the list passes through here."""
     if cluster.level < levels.PLACES:
         return cluster
+    return leader_zones.with_preferred_leaders(_fit_places_to_nodes(cluster, now_s))
+
+
+def _fit_places_to_nodes(cluster: Cluster, now_s: int) -> Cluster:
     if len(cluster.nodes) <= cluster.replicas:
         return _place_on_all_nodes(cluster)
     if not cluster.places:

@@ -122,3 +122,10 @@ def test_the_most_specific_address_is_announced(bind, announce, own, host):
 def test_wrong_settings_are_refused(wrong, why):
     (line,) = cross_setting_errors(Config(clients=ClientsSection(**wrong)))
     assert why in line
+
+
+def test_the_master_is_in_the_first_leader_zone_that_serves():
+    ranks = {"c": 0, "b": 1, "a": 2}
+    for one_master in (True, False):
+        for c, master in ((replace(C, since_ms=9), "c"), (down(C), "b")):
+            assert TopologyView(NodeCondition.SERVING, A, [B, c], one_master, ranks).master.node_id == master

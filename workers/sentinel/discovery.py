@@ -2,12 +2,13 @@
 
 Every node serves every key, so there is no election, and it does no harm if nodes disagree for a moment. With one
 master, each names the node that has been serving for the longest time, so a node that returns moves no client.
-Otherwise a node names itself while it can serve, and else a peer that has just said that it can.
+Otherwise a node names itself while it can serve, and else a peer that has just said that it can. In both cases,
+only the nodes of the first leader zone that serves are candidates.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -66,11 +67,14 @@ class TopologyView(NamedTuple):
     own: Offer
     peers: Sequence[Offer] = ()
     one_master: bool = False
+    zone_ranks: Mapping[str, int] = {}  # by node id: Cluster.zone_rank
 
     @property
     def master(self) -> Offer | None:
         if self.one_master:
-            return min(self._serving_nodes, key=lambda node: (node.since_ms, node.node_id), default=None)
+            return min(
+                self._serving_nodes, key=lambda node: (self._rank(node), node.since_ms, node.node_id), default=None
+            )
         return next(iter(self._serving_nodes), None)
 
     @property
@@ -87,14 +91,21 @@ class TopologyView(NamedTuple):
 
     @property
     def _serving_nodes(self) -> list[Offer]:
-        """The nodes that can serve: this one first, then its peers in ring order, so that nodes prefer different
-        peers."""
+        """The nodes that can serve, by the rank of their zones. Among equals this one is first, and then its peers in
+        ring order, so that nodes prefer different peers."""
         if self.condition in (NodeCondition.MIRROR, NodeCondition.STARTING):
             return []
         own = self.own
         ring = sorted(self.peers, key=lambda peer: (peer.node_id < own.node_id, peer.node_id))
         usable = [peer for peer in ring if (peer.port or not own.port) and (peer.tls_port or not own.tls_port)]
-        return [node for node in (own, *usable) if node.serves]
+        return sorted((node for node in (own, *usable) if node.serves), key=self._rank)
+
+    def _rank(self, node: Offer) -> int:
+        return self.zone_ranks.get(node.node_id, 0)
+
+
+def zone_ranks(cluster: Cluster | None) -> dict[str, int]:
+    return {node.node_id: cluster.zone_rank(node.zone) for node in cluster.nodes} if cluster else {}
 
 
 def has_one_master(setting: str, cluster: Cluster | None) -> bool:

@@ -102,7 +102,11 @@ class Sentinel:
             if one_master and len(peers) < len(boot.others) and now_us() < self._able_us + HEARING_US:
                 condition = NodeCondition.STARTING  # otherwise it would name itself before it learns of the master
         self._view = TopologyView(
-            condition, discovery.local_master_offer(boot, condition, self._since_ms), peers, one_master
+            condition,
+            discovery.local_master_offer(boot, condition, self._since_ms),
+            peers,
+            one_master,
+            discovery.zone_ranks(boot.cluster),
         )
         for switch in self._announcer.master_changes(self._view, self.control.source):
             self._server.announce_master_switch(switch)
