@@ -9,6 +9,7 @@ spec:
   ports:
     - {name: redis, port: 6379}
     - {name: sentinel, port: 26379}
+    - {name: postgresql, port: 5432}
 ---
 apiVersion: v1
 kind: Service
@@ -17,6 +18,7 @@ spec:
   selector: {app: nodedb}
   ports:
     - {name: redis, port: 6379}
+    - {name: postgresql, port: 5432}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -86,9 +88,11 @@ spec:
             - {name: NODEDB_CLIENTS_PASSWORD_FILE, value: /secrets/password}
             - {name: NODEDB_HTTP_TOKEN_FILE, value: /secrets/admin-token}  # one for all pods, for Prometheus
             - {name: NODEDB_CLIENTS_SENTINEL_PORT, value: "26379"}
+            - {name: NODEDB_SQL_PORT, value: "5432"}  # logins from other pods need TLS: see docs/deploy.md#kubernetes
           ports:
             - {name: redis, containerPort: 6379}
             - {name: sentinel, containerPort: 26379}
+            - {name: postgresql, containerPort: 5432}
             - {name: http, containerPort: 6480}
             # Peers use 6490 and 6500 + worker, by UDP and by TCP. Only UDP is listed, as apply confuses equal numbers.
             - {name: peers, containerPort: 6490, protocol: UDP}

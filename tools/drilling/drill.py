@@ -37,6 +37,7 @@
     tools/drill queues --full               RQ, Dramatiq and BullMQ, while memory and the disk fill up; needs root
     tools/drill queues --kills 10           RQ, Celery and BullMQ at a healthy node, while their leader is killed so
                                             often; no process may exit, and each job must run exactly once
+    tools/drill rolling                     planned restarts behind HAProxy; see `tools/drill rolling --help`
     tools/drill overload                    no fault, but ten times too much work; see `tools/drill overload --help`
     tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
