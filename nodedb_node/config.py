@@ -746,16 +746,16 @@ def host_and_port(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
+def _are_distinct_zones(names: list[str]) -> bool:
+    return len({name for name in names if name and re.match(ZONE_PATTERN, name)}) == len(names)
+
+
 def cross_setting_errors(config: Config) -> Iterator[str]:
     """Checks the settings against each other, and yields a message for each conflict."""
     clients, wal, store, ring, supervise = config.clients, config.wal, config.store, config.ring, config.supervise
     peers = config.peers
-    leader_zones = config.placement.leader_zones
     rules = (
-        (
-            len({zone for zone in leader_zones if zone and re.match(ZONE_PATTERN, zone)}) == len(leader_zones),
-            "[placement] leader_zones must name each zone once, as [node] zone does",
-        ),
+        (_are_distinct_zones(config.placement.leader_zones), "[placement] leader_zones needs distinct names of zones"),
         (
             not config.node.announce or spelling.is_host(config.node.announce),
             f"[node] announce: {config.node.announce} is not a host name or address; do not include a port",
