@@ -113,7 +113,6 @@ DATA_IN_KEYS = 12  # entries of a script's KEYS that are too long for keys: csrc
 
 PORTABLE_DISTANCES = 13  # geospatial writes compute alike on every host: csrc/base/trig.h
 WORD_FORMS = 13  # index processes that score all forms of a word as one: workers/engines/search/plan.py
-LABEL_SETS = 14  # remote read looks up several values of a label: csrc/commands/series/table.h
 PROMETHEUS = 13  # remote read, and series of remote write that expire and take any value: commands/series/prometheus.h
 RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/queues/forward.h
 REAPED_WORKERS = 13  # peers are told of a worker that has crashed: nodedb_node/control/reaped.py
@@ -127,6 +126,7 @@ SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/va
 
 GRAPH_DENSE_REPLIES = 14  # bitmaps of nodes without deleted ids: workers/engines/graph/algorithms/messages.py
 INDEPENDENT_REQUESTS = 14  # a leader keeps no order for other nodes: csrc/groups/queues/older_nodes.h
+LABEL_SETS = 14  # remote read looks up several values of a label: csrc/commands/series/table.h
 LEADER_ZONES = 14  # the list of members names the zones that lead: nodedb_node/placement/leader_zones.py
 SQL_NOT_VALID = 14  # constraints whose older rows have not been checked: workers/engines/sql/schema/table.py
 SQL_KEPT_SNAPSHOTS = 14  # a read-only transaction keeps a snapshot: workers/engines/sql/session/read_only_snapshot.py
