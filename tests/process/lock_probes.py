@@ -99,7 +99,7 @@ def _add_pause_points(probes: LockProbes) -> None:
             session.locks._client = LockClient(PAUSED_PLACE, call_after_pause)
 
     async def send_after_point(keys, commands, *arguments):
-        if commands[0] == (b"MULTI",) or (b"WATCH", LOSS_KEY) in commands:
+        if commands[0] == (b"MULTI",) or any(command[0] == b"WATCH" and LOSS_KEY in command for command in commands):
             await pass_point()
         return await send_commands(keys, commands, *arguments)
 

@@ -99,6 +99,21 @@ def test_nothing_is_committed_after_the_next_holder_has_an_advisory_lock(node, p
             return
 
 
+def test_a_block_that_has_lost_the_lock_of_its_update_does_not_commit(node, probes, successor):
+    """The successor only locks the row, so no mark of the holder ends."""
+    successor.execute("CREATE TABLE guards (id int PRIMARY KEY, n int); INSERT INTO guards VALUES (1, 0)")
+    with connected(node, user=PAUSED_USER, password="secret") as holder, ThreadPoolExecutor(1) as pool:
+        holder.execute("BEGIN; UPDATE guards SET n = 1 WHERE id = 1; INSERT INTO guards VALUES (2, 0)")
+        probes.countdown.write_text("0")
+        committing = pool.submit(outcome, holder, "COMMIT")
+        wait_for(probes.pause.exists, "the pause", 90)
+        try:
+            successor.execute("BEGIN; SELECT * FROM guards WHERE id = 1 FOR UPDATE; COMMIT")
+        finally:
+            probes.pause.unlink()
+        assert committing.result() == "40001"
+
+
 def test_the_holder_of_an_advisory_lock_builds_an_index_and_undoes_a_failed_one(node):
     with connected(node) as holder:
         holder.execute(f"{SESSION_LOCK}; CREATE TABLE twice (n int); INSERT INTO twice VALUES (1), (1)")

@@ -3,11 +3,12 @@
 import asyncio
 import itertools
 import random
+import secrets
 import selectors
 from collections import Counter
 from contextlib import suppress
 from functools import partial
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec import Struct, msgpack
@@ -25,6 +26,11 @@ from workers.sidecar.link import Refused
 
 KEY_SHARE, SHARE, NO_KEY_UPDATE, UPDATE = Strength
 COMPATIBLE = [{KEY_SHARE}, {SHARE}, {KEY_SHARE, SHARE}, {KEY_SHARE, NO_KEY_UPDATE}]
+
+
+def new_mark():
+    """A mark of the loss key that no call has confirmed."""
+    return secrets.token_bytes(12)
 
 
 def run_transactions(seed, is_ordered):
@@ -179,22 +185,27 @@ def test_a_lost_advisory_lock_is_not_passed_on_behind_its_session():
         await holder.release_all_advisory()
         assert await other.acquire_advisory("a", UPDATE, None, False)
         with pytest.raises(SqlError, match="lost an advisory lock"):
-            await holder.are_still_held()
+            await holder.are_still_held(new_mark())
 
     simulate(main())
 
 
-def test_a_commit_with_an_unknown_outcome_is_stopped_before_its_advisory_lock_is_free():
+@pytest.mark.parametrize("is_advisory", [False, True])
+def test_a_commit_with_an_unknown_outcome_is_stopped_before_its_lock_is_free(is_advisory):
     async def main():
-        locks = SessionLocks(Network(1).client(1), 30)
-        await locks.acquire_advisory("a", UPDATE, 0, True)
-        keys = AsyncMock()
+        network = Network(1)
+        locks, successor = (SessionLocks(network.client(node), 30) for node in (1, 2))
+        await (locks.acquire_advisory("a", UPDATE, 0, True) if is_advisory else locks.acquire({"a": UPDATE}, 0))
+        keys = AsyncMock(release=Mock())
+        keys.separate_client = lambda: keys
         keys.watch_key_versions.return_value = {LOSS_KEY: b"mark"}
         keys.commit.side_effect = SqlError(*UNKNOWN)
-        keys.commit_without_watch.side_effect = [SqlError(*UNKNOWN), None]
+        keys.commit_without_watch.side_effect = [*[SqlError(*UNKNOWN)] * 50, None]
         with pytest.raises(SqlError, match="unknown"):
-            await commit_while_locked(keys, locks, {}, [(b"DEL", b"row")], needs_row_locks=False)
-        assert [call.args for call in keys.commit_without_watch.await_args_list] == [(ANNOUNCE_LOSS,)] * 2
+            await commit_while_locked(keys, locks, {}, [(b"DEL", b"row")], is_one_step=is_advisory)
+        locks.release()
+        await successor.acquire({"a": UPDATE}, 0)
+        assert [call.args for call in keys.commit_without_watch.await_args_list] == [(ANNOUNCE_LOSS,)] * 51
 
     simulate(main())
 
@@ -205,13 +216,13 @@ def test_the_loss_of_a_row_lock_ends_a_mark_and_is_known_to_its_holder():
         first, second = (SessionLocks(network.client(node), 30) for node in (1, 2))
         await first.acquire({"row": UPDATE}, 0)
         await asyncio.sleep(3 * LEASE_S)
-        assert await first.are_still_held() and not await second.acquire({"row": SHARE}, 0, waits=False)
+        assert await first.are_still_held(new_mark()) and not await second.acquire({"row": SHARE}, 0, waits=False)
         network.run.reset_mock()
         network.cut = {1}
         await second.acquire({"row": UPDATE}, 0)
         network.run.assert_any_await([b"nd.sql.set", LOSS_KEY, b""])
         network.cut = set()
-        assert not await first.are_still_held() and await second.are_still_held()
+        assert not await first.are_still_held(new_mark()) and await second.are_still_held(new_mark())
         assert await SessionLocks(network.client(2), 30).acquire({"row": UPDATE}, 0, waits=False)  # its successor
 
     simulate(main())
@@ -242,7 +253,7 @@ def test_a_new_table_keeps_the_locks_of_the_reachable_processes(is_upgraded, cut
         await other.acquire({"free": UPDATE}, 0)
         assert now() - began_s < 1
         network.cut = cut - {1}
-        assert await holder.are_still_held() == is_kept
+        assert await holder.are_still_held(new_mark()) == is_kept
         network.cut = cut
         await other.acquire_advisory("a", UPDATE, None, False)
         assert (now() - began_s > LEASE_S / 2) == has_grace
@@ -276,7 +287,7 @@ def test_a_lock_from_before_the_preceding_table_counts_as_interrupted():
         network.cut, network.term = {1}, 2
         assert await other.are_free({"row": UPDATE})
         network.cut, network.term = set(), 3
-        assert not await other.are_free({"row": UPDATE}) and not await holder.are_still_held()
+        assert not await other.are_free({"row": UPDATE}) and not await holder.are_still_held(new_mark())
 
     simulate(main())
 
@@ -333,7 +344,7 @@ def test_a_reply_with_progress_suits_older_nodes():
 def test_beside_older_nodes_rows_need_no_locks_and_advisory_locks_are_refused():
     async def main():
         locks = SessionLocks(LockClient((1, 0), AsyncMock(return_value=None)), 4)
-        assert await locks.acquire({"row": UPDATE}, 0) and await locks.are_still_held()
+        assert await locks.acquire({"row": UPDATE}, 0) and await locks.are_still_held(new_mark())
         with pytest.raises(SqlError, match="older nodes"):
             await locks.acquire_advisory("a", UPDATE, None, True)
 

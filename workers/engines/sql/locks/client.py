@@ -22,6 +22,7 @@ from workers.engines.sql.deadlines import Deadline, Watchdog
 from workers.engines.sql.locks.leases import LEASE_S, LockCall, LockReply
 from workers.engines.sql.locks.table import Acquire, Outcome
 from workers.sidecar.link import Refused
+from workers.tasks import Tasks
 
 LOCKS_MAX = 1_000  # locks per request, and roughly per call, so that the worker's turns stay short
 TRUSTED_S = 0.8 * LEASE_S  # how long the client trusts its lease after sending a successful call
@@ -59,6 +60,8 @@ class LockClient:
         self.numbers = itertools.count(1)  # for sessions and tickets
         self.waits = Watchdog()  # for the sessions
         self.answered_s = 0.0  # the time of the last reply, or of a new table's announcement
+        self.confirmed_loss_mark = b""  # a mark of LOSS_KEY that was taken before an answered request
+        self.tasks = Tasks()  # work that may outlast its session
         self._registration = self._received = self._serial = self._term = self._announced_term = 0
         self._calls = Watchdog()  # has the deadlines of the calls under way
         self._requests = dict[int, Request]()  # by ticket

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
+from typing import Any
 
 from workers.engines.sql.deadlines import Deadline
 from workers.engines.sql.errors import CANCELLED, SqlError
@@ -62,6 +63,7 @@ class SessionLocks:
         self._requests = list[tuple[int, Request]]()  # the transaction's requests, with their step numbers
         self._held = dict[str, Strength]()  # the transaction's lock modes, by lock name
         self._advisory = list[Request]()  # advisory locks that outlast the transaction
+        self._releases_follow: asyncio.Task[None] | None = None
 
     @property
     def owner(self) -> Owner:
@@ -105,10 +107,20 @@ class SessionLocks:
         requests, self._requests, self._held = self._requests, [], {}
         for step, request in requests:
             if step >= first_step:
-                self._client.release(request)
+                self._release_held(request)
             else:
                 self._requests.append((step, request))
                 self._held.update(request.wanted.locks)
+
+    def keep_until(self, work: Coroutine[Any, Any, None]) -> None:
+        """Starts the work, and holds back the session's releases until it has ended."""
+        self._releases_follow = self._client.tasks.start(work)
+
+    def _release_held(self, request: Request) -> None:
+        if self._releases_follow is None or self._releases_follow.done():
+            self._client.release(request)
+        else:
+            self._releases_follow.add_done_callback(lambda _: self._client.release(request))
 
     async def release_everywhere(self, first_step: int = WHOLE_TRANSACTION) -> None:
         """Releases the locks of this step and all later ones, and waits until the lock table confirms it."""
@@ -140,11 +152,14 @@ class SessionLocks:
             self._client.release(request)
         return request.outcome.result() is Outcome.GRANTED
 
-    async def are_still_held(self) -> bool:
-        """Whether the lock table confirms that the transaction has held its locks without a break. Raises SqlError
-        if the session has ever lost an advisory lock."""
-        if not self._has_lost_advisory:
+    async def are_still_held(self, loss_mark: bytes) -> bool:
+        """Whether the transaction has held its locks without a break, and does so while this mark of LOSS_KEY holds.
+        Raises SqlError if the session has ever lost an advisory lock.
+
+        After one call to the lock table, the process knows of all losses that do not end the mark."""
+        if not self._has_lost_advisory and loss_mark != self._client.confirmed_loss_mark:
             await self.are_free({})
+            self._client.confirmed_loss_mark = loss_mark
         if self._has_lost_advisory:
             raise SqlError(*ADVISORY_LOST)
         return not any(one.is_interrupted and not one.on_loss for _, one in self._requests)
@@ -186,14 +201,14 @@ class SessionLocks:
         """Returns whether the session held the lock."""
         if request := next((one for one in self._advisory if one.wanted.locks == [(name, strength)]), None):
             self._advisory.remove(request)
-            self._client.release(request)
+            self._release_held(request)
             await self._flush_releases()
         return request is not None
 
     async def release_all_advisory(self) -> None:
         requests, self._advisory = self._advisory, []
         for request in requests:
-            self._client.release(request)
+            self._release_held(request)
         if requests:
             await self._flush_releases()
 

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
 from workers.engines.sql.locks.table import Strength
-from workers.engines.sql.parse.locking import LockMode
 from workers.engines.sql.parse.postgres import Statement, find_nodes, table_name
 from workers.engines.sql.txn.transaction import StatementStep, Transaction
 
@@ -32,4 +31,4 @@ async def lock_tables(
         await permitted(name, ["UPDATE"] * (strength is not Strength.KEY_SHARE))
         if not await locks.acquire({table_lock_name(name): strength}, len(transaction.steps), waits):
             raise SqlError("55P03", f'could not obtain lock on relation "{name}"')
-    transaction.add_step(StatementStep(locks=LockMode.EXCLUSIVE))
+    transaction.add_step(StatementStep())

@@ -6,7 +6,7 @@ and leaves out those that no longer meet its conditions.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeVar
 
@@ -78,12 +78,12 @@ class RowLocker:
             self._locks.release(self._number)
             await self._lock_tables(text, tables)
             return text, {}
-        self._add_step(self._step.taken, self._step.maybe_unchanged)
+        self._add_step(self._step.taken)
         return plain, self._views
 
-    def _add_step(self, marks: Marks, keys: Iterable[str]) -> None:
+    def _add_step(self, marks: Marks) -> None:
         """Has the commit check the locked rows. Under FOR KEY SHARE others may update a row, so it must only exist."""
-        step = StatementStep(taken=marks, maybe_unchanged={*keys})
+        step = StatementStep(taken=marks)
         for name, mark in marks.items():
             if self.commits_at_once or not self._locks.not_yet_held({key_lock_name(name.decode()): Strength.SHARE}):
                 step.locked[name] = mark
@@ -108,7 +108,7 @@ class RowLocker:
         if not self.commits_at_once and await self._transaction.keys.changed_keys(marks):
             return False
         own = {key: marks[key] for key in map(str.encode, keys) if key in marks}
-        self._add_step(own, keys)
+        self._add_step(own)
         return True
 
     async def claim_rows(
@@ -134,7 +134,7 @@ class RowLocker:
                 if len(rows) < wanted + spare:
                     break
                 spare *= 4
-        self._add_step(held, claimed)
+        self._add_step(held)
         return claimed
 
     async def _lock_tables(self, text: str, tables: frozenset[str]) -> None:
@@ -164,7 +164,6 @@ class RowLocker:
             locked.update(taken)
             keys = {key for row in taken for key in row if key is not None}
             await self._transaction.watch_and_read(self._step, keys)
-            self._step.maybe_unchanged |= keys
             views = {
                 source.view: LockedView(source.table, [*{key for row in locked if (key := row[at]) is not None}])
                 for at, source in enumerate(selection.sources)

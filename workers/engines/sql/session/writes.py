@@ -20,6 +20,7 @@ from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.txn.fences import TableRedefined
+from workers.engines.sql.txn.lock_loss import LockLost
 from workers.engines.sql.txn.marks import CONFLICT
 from workers.engines.sql.txn.transaction import StaleRead, StatementStep, Transaction
 from workers.engines.sql.values.storing import Texts
@@ -179,7 +180,7 @@ class Writes:
                 is_owed = attempts < ATTEMPTS_MIN and error.message == CONFLICT[1] and not self._state.timeout_ms
                 if not is_passing or (loop.time() - locks.waited_s > until and not is_owed):
                     raise
-                if error.code == DEADLOCK[0]:
+                if error.code == DEADLOCK[0] or isinstance(error, LockLost):
                     locks.release()
             finally:
                 if commits:

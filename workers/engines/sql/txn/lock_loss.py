@@ -1,7 +1,10 @@
 """Keeps a commit from being applied after its session has lost a lock. Does I/O: it waits.
 
-The lock table writes LOSS_KEY before it grants a lost lock again. So a commit takes that key's mark, and then has the
-table confirm its locks. Invariant: a commit under an advisory lock is applied before the next holder has it, or never.
+The marks of a single step prove that it is still right, whatever became of its locks. But a later step may rely on a
+lock in ways that no mark shows, and so may anything under an advisory lock. All those commits check the mark of
+LOSS_KEY, which the lock table writes before it grants a lost lock again.
+
+Invariant: such a commit is applied before the next holder has one of the session's locks, or never.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from workers.engines.sql.txn.marks import CONFLICT, UNKNOWN, KeyClient, Marks
 RETRY_S = 0.2
 
 
-class RowLockLost(SqlError):
+class LockLost(SqlError):
     """Another session may have had one of the transaction's locks. Repeating the commit does not help."""
 
     def __init__(self) -> None:
@@ -26,28 +29,30 @@ class RowLockLost(SqlError):
 
 
 async def commit_while_locked(
-    keys: KeyClient, locks: SessionLocks | None, marks: Marks, commands: Sequence[Command], needs_row_locks: bool
+    keys: KeyClient, locks: SessionLocks | None, marks: Marks, commands: Sequence[Command], is_one_step: bool
 ) -> None:
-    """Commits if the marks hold and the session has its advisory locks. Raises SqlError."""
-    if not (locks and commands and (needs_row_locks or locks.relies_on_advisory)):
+    """Commits if the marks hold and the session has its locks. Raises SqlError."""
+    if not (locks and commands) or (is_one_step and not locks.relies_on_advisory):
         await keys.commit(marks, commands)
         return
-    loss_mark = await keys.watch_key_versions([LOSS_KEY])
-    if not await locks.are_still_held() and needs_row_locks:
-        raise RowLockLost
+    loss_mark = (await keys.watch_key_versions([*marks, LOSS_KEY]))[LOSS_KEY]
+    if not await locks.are_still_held(loss_mark):
+        raise LockLost
     try:
-        await keys.commit(marks | loss_mark, commands)
-    except SqlError as error:
-        if error.code == UNKNOWN[0] and locks.relies_on_advisory:
-            await _stop_commit_under_way(keys)
+        await keys.commit(marks | {LOSS_KEY: loss_mark}, commands)
+    except (SqlError, asyncio.CancelledError) as error:
+        if not isinstance(error, SqlError) or error.code == UNKNOWN[0]:
+            locks.keep_until(_stop_commit_under_way(keys.separate_client()))
         raise
 
 
 async def _stop_commit_under_way(keys: KeyClient) -> None:
-    """Ends the commit's mark, since a release of its locks would not. While the lock table's vShard cannot be reached,
-    the lease runs out, which closes the client's connection."""
+    """Ends the commit's mark, since a release of its locks would not."""
     while True:
         try:
-            return await keys.commit_without_watch(ANNOUNCE_LOSS)
+            await keys.commit_without_watch(ANNOUNCE_LOSS)
+            return
         except SqlError:
             await asyncio.sleep(RETRY_S)
+        finally:
+            keys.release()

@@ -99,6 +99,10 @@ class KeyClient:
         """The same keys, beginning with those of this worker."""
         return _sort_local_first(keys, self._connections.vshards)
 
+    def separate_client(self) -> KeyClient:
+        """Returns a client that can be used at the same time as this one."""
+        return KeyClient(self._connections)
+
     def release(self) -> None:
         if self._connection is not None:
             self._connections.give_back(self._connection)

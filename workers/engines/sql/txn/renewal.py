@@ -39,10 +39,6 @@ class MarkRenewal:
         self._digests = dict[MarkedKey, bytes]()
         self._renewed = dict[MarkedKey, bytes]()
 
-    @property
-    def has_renewed(self) -> bool:
-        return bool(self._renewed)
-
     def latest_marks(self, marked: Iterable[MarkedKey]) -> Marks:
         """The marks that must hold now. A key that has two different ones must be renewed first."""
         found: Marks = {}

@@ -123,7 +123,6 @@ class StatementStep:
     locked: Marks = field(default_factory=dict)
     rows: dict[str, Texts | None] = field(default_factory=dict)  # new rows by key, or None for a deleted one
     inserted: set[str] = field(default_factory=set)
-    maybe_unchanged: set[str] = field(default_factory=set)  # locked or updated rows that may keep their marks
     columns: set[int] = field(default_factory=set)  # the positions of the assigned columns
     commands: list[Command] = field(default_factory=list)
     dependencies: Dependencies = field(default_factory=Dependencies)
@@ -464,7 +463,7 @@ class Transaction:
         else:
             commands = [(b"SET", sequence.key.encode(), b"%d" % counter)]
             if self._locks and self._locks.relies_on_advisory:
-                await commit_while_locked(self.keys, self._locks, {}, commands, needs_row_locks=False)
+                await commit_while_locked(self.keys, self._locks, {}, commands, is_one_step=True)
             else:
                 await self.keys.commit_without_watch(commands)
         if is_used:
@@ -666,20 +665,12 @@ class Transaction:
                     raise
         return await self._commit(marked, [compare_command([*self._ranges], is_guard=True), *commands], log)
 
-    def _needs_row_locks(self, log: UndoLog | None) -> bool:
-        """Whether the marks could miss that a lock was lost: a row is locked but unchanged, or a renewed mark may hide
-        a change that was undone."""
-        steps = self._steps
-        if len(steps) == 1 and not log:
-            return False
-        changed = {key for step in steps for key in step.rows.keys() - step.maybe_unchanged}
-        return self._renewal.has_renewed or any(step.locks or step.maybe_unchanged - changed for step in steps)
-
     async def _commit(self, marked: list[MarkedKey], commands: list[Command], log: UndoLog | None) -> None:
         """Commits, and retries while marks can be renewed, or the conflicts are updates of parent rows that still
         exist. A transaction that cannot be run again also waits out a change of leader."""
         parents, now = self._parent_row_versions(self._steps), asyncio.get_running_loop().time
         persists, is_retry = self.outlasts_statement or log is not None, False
+        is_one_step = len(self._steps) == 1 and log is None
         conflicts_left = COMMITS_MAX if parents else RENEWALS_MAX * persists
         until_s = now() + (self._locks.patience_s if self._locks and persists else 0)
         while True:
@@ -688,7 +679,7 @@ class Transaction:
                     parents = await self._prepare_commit_retry(marked, parents)
                 marks = parents | self._renewal.latest_marks(marked)
                 marks |= await log.watch_for_rollback(self.keys) if log else {}
-                return await commit_while_locked(self.keys, self._locks, marks, commands, self._needs_row_locks(log))
+                return await commit_while_locked(self.keys, self._locks, marks, commands, is_one_step)
             except SqlError as error:
                 if type(error) is not SqlError or error.code not in TRANSIENT:  # the subclasses are final
                     raise

@@ -104,8 +104,6 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
     for key, (old_key, old, new) in zip(keys, changes, strict=True):
         if new is not None:
             step.rows[key] = new
-            if (key, new) == (old_key, old):
-                step.maybe_unchanged.add(key)
             step.commands += row_write_commands(table, key, old if key == old_key else None, new)
     step.commands += index_entry_commands(step) + ordered_entry_commands(table, changes, keys)
     return references

@@ -381,7 +381,6 @@ class OwnedTableWriter:
                 reader, update, arbiters, {key: rows[at] for key, at in met.items()}
             )
             changes |= {met[change.key]: change for change in updates}
-            reader.step.maybe_unchanged.update(key for key, number in met.items() if number not in changes)
         return [changes[number] for number in sorted(changes)]
 
     async def _update_conflicting_rows(

@@ -26,7 +26,7 @@ from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import IndexSearch, Search
 from workers.engines.sql.plan.statements import StatementPlan, plan_compiled_update
 from workers.engines.sql.read import prefix_rows
-from workers.engines.sql.schema.table import INTEGERS, KEY, Column, Command, Table
+from workers.engines.sql.schema.table import KEY, Column, Command, Table
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
 from workers.engines.sql.values import documents, storing
 from workers.engines.sql.values.documents import Value
@@ -181,7 +181,6 @@ class PrefixTableWriter:
                 step.dependencies.has_skipped_row = True
         if on_conflict is not None and excluded:
             await self._upsert(step, on_conflict, excluded, read)
-            step.maybe_unchanged |= excluded.keys() - step.rows.keys()
 
     async def _existing_keys(self, keys: list[str], step: StatementStep, updates: bool) -> tuple[set[str], Rows]:
         """Returns the keys that exist, which counts as a read. A small upsert gets their rows in the same round
@@ -308,10 +307,6 @@ class PrefixTableWriter:
                 new[place - 1] = await self._apply_assignments(place, keys, old[place - 1], given, cells)
         step.columns.update(places)
         await self._check_json_parent_paths(step, keys, cells)
-        exact = [place - 1 for place in places if _has_unique_text_form(self.table.columns[place - 1])]
-        step.maybe_unchanged.update(
-            key for at, key in enumerate(keys) if all(old[one][at] == new[one][at] for one in exact)
-        )
         for key, values, *row in zip(keys, cells, *new, strict=True):
             self._check_row(key, row)
             if key not in step.rows:
@@ -410,11 +405,6 @@ async def select_matches(
 def _refuse_returning(statement: Insert | Update) -> None:
     if statement.returning:
         raise SqlError("0A000", "RETURNING is not supported for a table over a prefix", "read the rows with SELECT")
-
-
-def _has_unique_text_form(column: Column) -> bool:
-    """Whether a value that is written with another text than it was read with always changes what is stored."""
-    return column.type in (*INTEGERS, "VARCHAR", "BOOLEAN", "DATE") and not column.is_json
 
 
 def _key_batches(keys: list[str]) -> Iterator[list[str]]:
