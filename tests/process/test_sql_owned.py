@@ -247,7 +247,7 @@ def test_differences_between_rows_and_entries_are_found_and_repaired(node, keys)
     async def compared(repairs):
         with closing(await Unguarded.from_socket(socket.create_connection(("127.0.0.1", node.port)))) as connection:
             connections = ConnectionPool(AsyncMock(return_value=connection))
-            batches = BatchRunner(connections, SchemaFenceCache(AsyncMock(return_value=[table])), Mock())
+            batches = BatchRunner(connections, SchemaFenceCache(AsyncMock(return_value=[table]), connections), Mock())
             return await IndexChecker(batches, table, repairs).run()
 
     def problems(repairs):

@@ -111,7 +111,7 @@ class Process:
         self.watchdog = Watchdog()
         self._pause = SharedPause(begin.shared)
         self.statement_counts = map_statement_counts(begin.shared)
-        self.fences = SchemaFenceCache(self.latest_definitions)
+        self.fences = SchemaFenceCache(self.latest_definitions, self.connections)
         self.locks = LockClient(self.home.place, lambda call: self.link.call(call, LOCK_REPLY))
         self.versions = dict[int, int]()
         self._cursors = paging.CursorRegistry()

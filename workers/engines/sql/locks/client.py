@@ -1,7 +1,8 @@
 """An SQL process's connection to the lock table, which all its sessions share. Does I/O: it waits.
 
 One call at a time carries the operations, and is repeated until it is answered. While there are requests, a second call
-renews the lease and brings the outcomes of waits. With a new registration all requests are sent again.
+renews the lease and brings the outcomes of waits. With a new registration all requests are sent again. The release
+of a brief lock lingers until the next call, or until another session needs the lock.
 
 Invariant: the holder of a lock hears of its loss before the lease ends at the lock table.
 """
@@ -27,6 +28,7 @@ from workers.tasks import Tasks
 LOCKS_MAX = 1_000  # locks per request, and roughly per call, so that the worker's turns stay short
 TRUSTED_S = 0.8 * LEASE_S  # how long the client trusts its lease after sending a successful call
 CALL_S, RETRY_S = 2.0, 0.05
+LINGER_S = 0.01  # how long a release waits for a call
 RECLAIMED_S = 0.005  # how often it looks whether all locks are reclaimed
 UNRECLAIMED = "TRYAGAIN the SQL process has not reclaimed its locks yet: try again in a moment"
 
@@ -41,6 +43,8 @@ class Request:
     on_loss: Callable[[], None] | None = None
     is_lost: bool = False  # `on_loss` was called
     is_interrupted: bool = False  # another session may have had its locks since they were granted
+    is_brief: bool = False  # the table has granted it as such
+    is_wanted: bool = False  # another session has asked for one of its brief locks
     term: int = 0  # of the table that last granted it
     moved_s: float = 0.0  # when its wait last made progress
 
@@ -66,6 +70,9 @@ class LockClient:
         self._calls = Watchdog()  # has the deadlines of the calls under way
         self._requests = dict[int, Request]()  # by ticket
         self._unsent = deque[Acquire | int]()
+        self._lingering = list[int]()  # released tickets
+        self._linger_ends_s = 0.0
+        self._linger_timer: asyncio.TimerHandle | None = None
         self._reclaiming = set[int]()  # tickets that only an earlier registration has granted
         self._trusted_until_s = 0.0
         self._sending: asyncio.Task[None] | None = None
@@ -104,11 +111,35 @@ class LockClient:
 
     def release(self, request: Request) -> None:
         self._reclaiming.discard(request.wanted.ticket)
-        if self._requests.pop(request.wanted.ticket, None):
+        if not self._requests.pop(request.wanted.ticket, None):
+            return
+        if request.is_brief and not request.is_wanted:
+            self._linger(request.wanted.ticket)
+        else:
             self._enqueue_operation(request.wanted.ticket)
+
+    def _linger(self, ticket: int) -> None:
+        loop = self.waits.loop
+        if not self._lingering:
+            self._linger_ends_s = loop.time() + LINGER_S
+        self._lingering.append(ticket)
+        if self._linger_timer is None:
+            self._linger_timer = loop.call_at(self._linger_ends_s, self._end_linger, self._linger_ends_s)
+
+    def _end_linger(self, due_s: float) -> None:
+        self._linger_timer = None
+        if self._lingering and due_s < self._linger_ends_s:
+            self._linger_timer = self.waits.loop.call_at(self._linger_ends_s, self._end_linger, self._linger_ends_s)
+        else:
+            self._send_lingering()
+
+    def _send_lingering(self) -> None:
+        if self._lingering:
+            self._enqueue_operation(self._lingering.pop())
 
     async def flush_releases(self) -> None:
         """Waits until the lock table has all releases so far, if it can be reached."""
+        self._send_lingering()
         if self._registration and self._sending is not None:
             await asyncio.wait([self._sending], timeout=CALL_S)
 
@@ -118,6 +149,8 @@ class LockClient:
             self._enqueue_operation(request.wanted.ticket)
 
     def _enqueue_operation(self, operation: Acquire | int) -> None:
+        self._unsent += self._lingering
+        self._lingering.clear()
         self._unsent.append(operation)
         if self._sending is None or self._sending.done():
             self._sending = asyncio.create_task(self._send_queued_operations())
@@ -139,7 +172,7 @@ class LockClient:
             self._polling = asyncio.create_task(self._poll_outcomes())
 
     async def _poll_outcomes(self) -> None:
-        while self._requests:
+        while self._requests or self._lingering:
             if not await self._call_lock_table(0, []) or not self._registration:
                 await asyncio.sleep(RETRY_S)
 
@@ -177,9 +210,16 @@ class LockClient:
                     is_continued = 0 < request.term == reply.continues_term and self.answered_s < self._trusted_until_s
                     request.is_interrupted |= outcome is not Outcome.GRANTED or not is_continued
                 request.term = reply.term
+                request.is_brief = request.wanted.is_brief and reply.awaits_brief
         self._apply_outcomes([*new])
-        for ticket in self._requests.keys() & reply.moving:
-            self._requests[ticket].moved_s = self.answered_s
+        for ticket in reply.moving:
+            if request := self._requests.get(ticket):
+                request.moved_s = self.answered_s
+        for ticket in reply.wanted:
+            if request := self._requests.get(ticket):
+                request.is_wanted = True
+            else:
+                self._send_lingering()
         if not self._reclaiming:
             self._trusted_until_s = max(self._trusted_until_s, begun_s + TRUSTED_S)
 

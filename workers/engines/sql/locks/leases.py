@@ -5,6 +5,9 @@ when it has been silent for LEASE_S, or when another process has taken its place
 
 A new table is closed at first: it grants only the locks that clients reclaim. Nobody else can have had such a lock
 meanwhile, if it comes from the directly preceding table and its lease there has not expired.
+
+A statement with brief locks is answered before they are released. Its client must not find them taken afterwards, so
+a request that may not wait is put off until the brief locks in its way are gone, for at most BRIEF_S.
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from workers.engines.sql.locks.table import Acquire, ListedLock, LockTable, Outcome
+from workers.engines.sql.locks.table import Acquire, ListedLock, LockTable, Outcome, Ticket
 
 LEASE_S = 10.0
+BRIEF_S = 2.0
 LOSS_KEY = b"sql:index:{3560}:locks lost"  # a key in vShard 0 that is written before a lost lock is granted again
 ANNOUNCE_LOSS = (b"nd.sql.set", LOSS_KEY, b""), (b"del", LOSS_KEY)
 
@@ -42,6 +46,8 @@ class LockReply(Struct, frozen=True, array_like=True):
     moving: list[int] = []  # the tickets whose waits have made progress; older nodes omit and ignore the rest
     term: int = 0  # the table's
     continues_term: int = 0  # the preceding table's term, while this one is closed
+    awaits_brief: bool = False  # the table knows Acquire.is_brief
+    wanted: list[int] = []  # the tickets of brief locks that others need
 
 
 class Leadership(NamedTuple):
@@ -60,6 +66,15 @@ class _Client:
     first: int = 0
     outcomes: list[tuple[int, Outcome]] = field(default_factory=list)  # not yet acknowledged by the client
     moving: set[int] = field(default_factory=set)  # tickets for the next reply
+    wanted: set[int] = field(default_factory=set)  # likewise
+
+
+@dataclass
+class _PutOff:
+    wanted: Acquire
+    holders: set[Ticket]
+    until_s: float
+    is_released: bool = False  # it still needs its outcome, as a probe does
 
 
 class LeasedLockTable:
@@ -73,6 +88,7 @@ class LeasedLockTable:
         self._held_back = list[tuple[int, Acquire | int]]()  # the operations that wait for the opening, with clients
         # Requests that wait for the grace period, by client and ticket.
         self._postponed = dict[tuple[int, int], Acquire]()
+        self._put_off = dict[Ticket, _PutOff]()  # requests that may not wait, behind brief locks
         self.losses = 1  # how often locks were taken from their holders, as by the start of this term
         self.notified = set[int]()  # clients with new outcomes or progress; the caller empties it
 
@@ -87,6 +103,7 @@ class LeasedLockTable:
                 client.serial = call.serial
                 for operation in call.operations:
                     self._apply_operation(call.client, operation, now_s)
+                self._resume_put_off(now_s)
         self._queue_outcomes()
 
     def list_locks(self) -> Iterator[ListedLock]:
@@ -99,14 +116,15 @@ class LeasedLockTable:
         """Whether a poll should be answered at once."""
         client = self._clients[call.client]
         is_current = (client.registration, client.first) == (call.registration, call.received)
-        return bool(client.outcomes or client.moving) or not is_current
+        return bool(client.outcomes or client.moving or client.wanted) or not is_current
 
     def build_reply(self, number: int) -> LockReply | None:
         if (client := self._clients.get(number)) is None:
             return None
         moving, client.moving = [*client.moving], set()
+        wanted, client.wanted = [*client.wanted], set()
         term, continued = self.leadership.term, self.leadership.preceding_term if self._is_closed else 0
-        return LockReply(client.registration, client.first, [*client.outcomes], moving, term, continued)
+        return LockReply(client.registration, client.first, [*client.outcomes], moving, term, continued, True, wanted)
 
     def open(self, ends_grace: bool, now_s: float) -> None:
         """Ends the wait for reclaims. ends_grace: no client has locks of earlier tables that it has not reclaimed."""
@@ -124,6 +142,7 @@ class LeasedLockTable:
             for (number, _), wanted in self._postponed.items():
                 self._table.acquire(number, wanted)
             self._postponed.clear()
+        self._resume_put_off(now_s)
         for number, ticket in self._table.take_moving_waits():
             self._clients[number].moving.add(ticket)
             self.notified.add(number)
@@ -143,15 +162,36 @@ class LeasedLockTable:
         elif isinstance(operation, int):
             self._postponed.pop((client, operation), None)
             self._table.release(client, operation)
+            if put_off := self._put_off.get((client, operation)):
+                put_off.is_released = True
         elif operation.needs_grace and now_s < self._grace_ends_s:
             self._postponed[client, operation.ticket] = operation
         else:
-            self._table.acquire(client, operation)
+            self._acquire(client, operation, now_s)
+
+    def _acquire(self, client: int, wanted: Acquire, now_s: float) -> None:
+        holders = self._table.brief_holders(client, wanted)
+        for number, ticket in holders:
+            self._clients[number].wanted.add(ticket)
+            self.notified.add(number)
+        if holders and not (wanted.waits or wanted.is_reclaim):
+            self._put_off[client, wanted.ticket] = _PutOff(wanted, holders, now_s + BRIEF_S)
+        else:
+            self._table.acquire(client, wanted)
+
+    def _resume_put_off(self, now_s: float) -> None:
+        for (client, ticket), put_off in [*self._put_off.items()]:
+            if now_s >= put_off.until_s or not any(map(self._table.ends_soon, put_off.holders)):
+                del self._put_off[client, ticket]
+                self._table.acquire(client, put_off.wanted)
+                if put_off.is_released:
+                    self._table.release(client, ticket)
 
     def _evict_client(self, client: int) -> None:
         del self._clients[client]
         self._held_back = [one for one in self._held_back if one[0] != client]
         self._postponed = {key: wanted for key, wanted in self._postponed.items() if key[0] != client}
+        self._put_off = {key: put_off for key, put_off in self._put_off.items() if key[0] != client}
         for ticket in self._table.waiting_tickets(client):
             self._table.release(client, ticket)
             self.losses += 1

@@ -63,6 +63,7 @@ class SessionLocks:
         self._requests = list[tuple[int, Request]]()  # the transaction's requests, with their step numbers
         self._held = dict[str, Strength]()  # the transaction's lock modes, by lock name
         self._advisory = list[Request]()  # advisory locks that outlast the transaction
+        self._early: Request | None = None  # for the locks that the running statement expects to need
         self._releases_follow: asyncio.Task[None] | None = None
 
     @property
@@ -102,6 +103,37 @@ class SessionLocks:
             self._held.update(request.wanted.locks)
         return True
 
+    def ask_early(self, wanted: Wanted, is_brief: bool) -> None:
+        """Asks for locks that the statement will probably need, if they are free. They count as held only after
+        `adopt_early`. Any other request gives them up first, so they are never part of a deadlock."""
+        self.drop_early()
+        if (missing := self.not_yet_held(wanted)) and len(missing) + len(self._held) <= HELD_MAX:
+            ticket = next(self._client.numbers)
+            self._early = self._client.acquire(Acquire(ticket, self._session, missing, False, is_brief=is_brief))
+
+    async def wait_for_early(self) -> None:
+        if self._early is not None and not self._early.outcome.done():
+            await self._wait_for_outcome(self._early)
+
+    async def adopt_early(self, missing: list[tuple[str, Strength]], step: int) -> bool:
+        """Keeps the locks of `ask_early` if they were granted, and are exactly the missing ones."""
+        if (request := self._early) is not None and {*request.wanted.locks} == {*missing}:
+            begun_s = self._client.waits.loop.time()
+            await self.wait_for_early()
+            if request.outcome.result() is Outcome.GRANTED:
+                self._count_wait(begun_s)
+                self._early = None
+                self._requests.append((step, request))
+                self._held.update(missing)
+                return True
+        self.drop_early()
+        return False
+
+    def drop_early(self) -> None:
+        if self._early is not None:
+            self._client.release(self._early)
+            self._early = None
+
     def release(self, first_step: int = WHOLE_TRANSACTION) -> None:
         """Releases the locks of this step and all later ones, without waiting for the lock table."""
         requests, self._requests, self._held = self._requests, [], {}
@@ -123,10 +155,11 @@ class SessionLocks:
             self._releases_follow.add_done_callback(lambda _: self._client.release(request))
 
     async def release_everywhere(self, first_step: int = WHOLE_TRANSACTION) -> None:
-        """Releases the locks of this step and all later ones, and waits until the lock table confirms it."""
-        if any(step >= first_step for step, _ in self._requests):
+        """Releases the locks of this step and all later ones, so that no session finds them taken afterwards."""
+        if released := [request for step, request in self._requests if step >= first_step]:
             self.release(first_step)
-            await self._flush_releases()
+            if not all(request.is_brief for request in released):
+                await self._flush_releases()
 
     async def is_free(self, name: str, waits: bool) -> bool:
         """Whether the lock table finds a moment at which no other session holds a lock exclusively."""
@@ -145,6 +178,7 @@ class SessionLocks:
 
     async def are_free(self, wanted: Wanted) -> bool:
         """Whether the lock table could grant these locks now."""
+        self.drop_early()
         request = self._client.probe(Acquire(next(self._client.numbers), self._session, [*wanted.items()], False))
         try:
             await self._wait_for_grant(request)
@@ -218,6 +252,7 @@ class SessionLocks:
         self, locks: list[tuple[str, Strength]], waits: bool, is_advisory: bool = False
     ) -> Request | None:
         """The granted request, or None if it is busy. The time to get a free lock does not count for lock_timeout."""
+        self.drop_early()
         if waits and self.timeout_ms and (request := await self._request_locks(locks, False, is_advisory)):
             return request
         request = self._client.acquire(Acquire(next(self._client.numbers), self._session, locks, waits, is_advisory))
@@ -232,7 +267,16 @@ class SessionLocks:
         return None if request.outcome.result() is Outcome.BUSY else request
 
     async def _wait_for_grant(self, request: Request) -> None:
-        loop = asyncio.get_running_loop()
+        begun_s = self._client.waits.loop.time()
+        await self._wait_for_outcome(request)
+        if request.outcome.result() is Outcome.GRANTED:
+            self._count_wait(begun_s)
+
+    def _count_wait(self, begun_s: float) -> None:
+        self.waited_s += max(self._client.waits.loop.time() - begun_s, 1e-6)
+
+    async def _wait_for_outcome(self, request: Request) -> None:
+        loop = self._client.waits.loop
         begun_s = loop.time()
         self._is_cancelled = False
         request.outcome.add_done_callback(self._wake)
@@ -252,5 +296,3 @@ class SessionLocks:
                     await self._woken
         finally:
             self._woken = None
-        if request.outcome.result() is Outcome.GRANTED:
-            self.waited_s += max(loop.time() - begun_s, 1e-6)

@@ -15,6 +15,7 @@ from enum import IntEnum
 from msgspec import Struct
 
 Owner = tuple[int, int]  # a client, which is an SQL process, and one of its sessions
+Ticket = tuple[int, int]  # a client, and its number for a request
 ALWAYS_LISTED = "table ", "advisory ", "block "
 
 
@@ -46,7 +47,8 @@ class Acquire(Struct, frozen=True, array_like=True):
     locks: list[tuple[str, Strength]]
     waits: bool = True
     needs_grace: bool = False  # wait until the previous leader's leases have expired or been reclaimed
-    is_reclaim: bool = False  # an earlier registration has granted it; older nodes omit and ignore this
+    is_reclaim: bool = False  # an earlier registration has granted it; older nodes omit and ignore the rest
+    is_brief: bool = False  # its statement commits by itself, and may be answered before the release arrives
 
 
 class ListedLock(Struct, frozen=True, array_like=True):
@@ -77,7 +79,7 @@ class LockTable:
 
     def __init__(self) -> None:
         self.outcomes = list[tuple[int, int, Outcome]]()  # with client and ticket; the caller empties it
-        self._requests = dict[tuple[int, int], _Request]()  # by client and ticket
+        self._requests = dict[Ticket, _Request]()
         self._holders = dict[str, dict[_Request, Strength]]()
         self._queues = dict[str, list[_Request]]()
         self._waiting = dict[Owner, _Request]()
@@ -88,13 +90,27 @@ class LockTable:
 
     def list_locks(self) -> Iterator[ListedLock]:
         """Yields each lock's holders and then its queue, beginning with the locks that have one. As in PostgreSQL, the
-        locks of rows are left out while nobody waits for them."""
+        locks of rows are left out while nobody waits for them. So are brief locks, whose statements may be over."""
         uncontended = (name for name in self._holders if name.startswith(ALWAYS_LISTED) and name not in self._queues)
         for name in itertools.chain(self._queues, uncontended):
             for holder, strength in self._holders.get(name, {}).items():
-                yield ListedLock(name, holder.owner, strength, True)
+                if name in self._queues or not holder.wanted.is_brief:
+                    yield ListedLock(name, holder.owner, strength, True)
             for waiter in self._queues.get(name, ()):
                 yield ListedLock(name, waiter.owner, waiter.next_lock[1], False, waiter.skips_queue)
+
+    def brief_holders(self, client: int, wanted: Acquire) -> set[Ticket]:
+        """The brief requests of other sessions that stand in the way of this one."""
+        return {
+            (holder.owner[0], holder.wanted.ticket)
+            for name, strength in wanted.locks
+            for holder, held in self._holders.get(name, {}).items()
+            if holder.wanted.is_brief and strength.conflicts_with(held) and holder.owner != (client, wanted.session)
+        }
+
+    def ends_soon(self, ticket: Ticket) -> bool:
+        """Whether a brief request still holds its locks, and its session waits for no other."""
+        return ticket in self._requests and self._requests[ticket].owner not in self._waiting
 
     def acquire(self, client: int, wanted: Acquire) -> None:
         request = self._requests[client, wanted.ticket] = _Request((client, wanted.session), wanted)

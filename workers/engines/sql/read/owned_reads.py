@@ -5,7 +5,7 @@ Invariant: every key is marked before it is read, and appears as the transaction
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import starmap
 from typing import Any
 
@@ -14,7 +14,7 @@ from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
 from workers.engines.sql.plan.statements import TooManyRows
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
-from workers.engines.sql.txn.marks import KeyClient
+from workers.engines.sql.txn.marks import KeyClient, key_exists
 from workers.engines.sql.txn.ranges import SeenRange, read_command
 from workers.engines.sql.txn.transaction import (
     FRAME_BYTES,
@@ -85,12 +85,15 @@ class CachingRowReader:
         return found
 
     async def load_rows_and_entries(
-        self, rows: Iterable[str] = (), entries: Iterable[str] = (), whole: bool = False
+        self, rows: Iterable[str] = (), entries: Iterable[str] = (), whole: bool = False, unused: Container[str] = ()
     ) -> None:
         """Fetches rows of the step's table, and entries of any index. With `whole`, it fetches more members of an entry
-        than a transaction can write, instead of a sample."""
+        than a transaction can write, instead of a sample. `unused` has the entries that probably do not exist.
+
+        A mark tells whether its key exists, which saves the round trip of a read."""
         table, transaction = self.step.table, self._transaction
         commands: list[Command] = []
+        probed: list[str] = []
         if table is not None and rows:
             pending, paths = transaction.uncommitted_rows(table), table.encoded_paths
             unread = [key for key in dict.fromkeys(rows) if key not in self._rows and key not in pending]
@@ -100,14 +103,41 @@ class CachingRowReader:
                 continue
             if is_row_key(key):
                 if self._exists_after_writes(key) is None:
-                    commands.append((b"EXISTS", key.encode()))
+                    probed.append(key)
+            elif key in unused:
+                probed.append(key)
             else:
                 count = len(self._uncommitted_index_members(key)) + 2 + ROWS_MAX * whole
                 commands.append((b"SRANDMEMBER", key.encode(), b"%d" % count))
-        for some in split_pipelines(commands):
+        if probed and not commands:
+            await self._read(probed, [])
+        for number, some in enumerate(split_pipelines(commands)):
             keys = [command[1].decode() for command in some]
-            for key, command, reply in zip(keys, some, await self._read(keys, some), strict=True):
+            replies = await self._read(keys if number else probed + keys, some)
+            for key, command, reply in zip(keys, some, replies, strict=True):
                 self._cache_reply(key, command[0], reply)
+                if command[0] == b"HMGET":
+                    transaction.note_row(self.step, command, reply)
+        if probed and (used := self._cache_marks(probed)):
+            await self.load_rows_and_entries(entries=used, whole=whole)
+
+    def _cache_marks(self, keys: list[str]) -> list[str]:
+        """Notes which of the marked keys exist. Returns the entries whose members must still be read."""
+        used = list[str]()
+        for key in keys:
+            if key in self._members:
+                continue
+            if not key_exists(self.step.taken[name := key.encode()]):
+                self._members[key] = set()
+                self._transaction.note_missing_key(self.step, name)
+            elif is_row_key(key):
+                self._members[key] = {key}
+            else:
+                used.append(key)
+        return used
+
+    async def lock_before_reads(self, keys: dict[str, Strength], changed_rows: Iterable[str] = ()) -> None:
+        await self._transaction.lock_before_reads(self.step, keys, changed_rows)
 
     async def existing_rows(self, keys: list[str]) -> dict[str, Texts]:
         await self.load_rows_and_entries(rows=keys)

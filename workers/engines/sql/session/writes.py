@@ -51,7 +51,7 @@ class Writes:
         async def compute_write_steps() -> list[StatementStep]:
             table = await self._writable_table(statement.table, required_verbs(statement))
             writer = self._writer_for_table(table, self._state.bind_plan(source, parameters))
-            step = StatementStep(table, locks)
+            step = StatementStep(table, locks, locks_early=True)
             if isinstance(writer, OwnedTableWriter) and self._state.dialect.postgres:
                 writer.warn = step.warn
             await self._state.transaction.compute_step(
@@ -151,8 +151,7 @@ class Writes:
                 transaction.is_one_statement = False
             await self._refuse_owned_table_keys(steps[0].table, steps[0].rows)
             self._state.check_cancelled()
-            if (await transaction.lock(steps) and not at_once) or transaction.outlasts_statement:
-                await transaction.verify_steps(steps)
+            await transaction.lock_and_verify(steps, at_once)
             transaction.add_steps(steps)
             return steps
 
@@ -183,6 +182,7 @@ class Writes:
                 if error.code == DEADLOCK[0] or isinstance(error, LockLost):
                     locks.release()
             finally:
+                locks.drop_early()
                 if commits:
                     self._state.transaction.roll_back()
             if locks.waited_s == waited_s:  # back off unless the attempt gained a lock

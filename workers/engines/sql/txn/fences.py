@@ -10,19 +10,27 @@ Invariant: once `bump_schema_fences` has returned, no write can commit that was 
 
 from __future__ import annotations
 
+import asyncio
+import math
 import re
+from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.schema.owned_keys import fence_key
 from workers.engines.sql.schema.table import Table
-from workers.engines.sql.txn.marks import KeyClient, Marks, hash_tag_of_same_vshard, hash_tags
+from workers.engines.sql.txn.marks import ConnectionPool, KeyClient, Marks, hash_tag_of_same_vshard, hash_tags
+from workers.tasks import Tasks
 
 # Fetches definitions by lower-case name, or all for None.
 Newest = Callable[[frozenset[str] | None], Awaitable[list[Table]]]
 FENCE = re.compile(rb"sql:index:([^:]+):fence:\{[0-9]+\}")
 TABLES_MAX = 128  # the most tables whose marks are remembered
+FIRST_MISSES, LATER_MISSES = 4, 32  # after so many single confirmations, all fences of a table are confirmed together
+SWEEPS_MAX, SWEEPS_PERIOD_S = 12, 120.0  # how often that happens, since a worker keeps only so many marks
 
 
 class TableRedefined(SqlError):
@@ -54,26 +62,60 @@ def fenced_table_name(name: bytes) -> str | None:
     return found[1].decode() if (found := FENCE.fullmatch(name)) else None
 
 
+def _all_fences(table: Table) -> list[bytes]:
+    return [fence_key(table, tag).encode() for tag in hash_tags().values()]
+
+
 async def bump_schema_fences(keys: KeyClient, table: Table, set_command: bytes = b"SET") -> None:
     """Writes all the table's fence keys, which aborts transactions that use an older definition. Raises SqlError."""
-    fences = [fence_key(table, tag).encode() for tag in hash_tags().values()]
+    fences = _all_fences(table)
     await keys.commit_without_watch([command for key in fences for command in ((set_command, key, b""), (b"DEL", key))])
+
+
+@dataclass(slots=True)
+class _ConfirmedMarks:
+    marks: Marks = field(default_factory=dict)
+    misses_left: int = FIRST_MISSES
 
 
 class SchemaFenceCache:
     """Caches the fence versions at which each table's definition was confirmed as current."""
 
-    def __init__(self, newest: Newest) -> None:
+    def __init__(self, newest: Newest, connections: ConnectionPool) -> None:
         self._newest = newest
-        self._confirmed = dict[tuple[int, int], Marks]()  # by a table's number and version
+        self._connections = connections
+        self._confirmed = dict[tuple[int, int], _ConfirmedMarks]()  # by a table's number and version
+        self._sweeps_s = deque([-math.inf] * SWEEPS_MAX, SWEEPS_MAX)  # when it last confirmed all fences of a table
+        self._tasks = Tasks()
 
     async def verify_definition_current(self, table: Table, fence: bytes, mark: bytes) -> None:
         """Raises TableRedefined unless the definition holds for as long as the mark does."""
-        definition = table.number, table.version
-        if self._confirmed.get(definition, {}).get(fence) == mark:
+        if (confirmed := self._confirmed.get((table.number, table.version))) and confirmed.marks.get(fence) == mark:
             return
+        confirmed = await self._confirm(table, {fence: mark})
+        confirmed.misses_left -= 1
+        now_s = asyncio.get_running_loop().time()
+        if confirmed.misses_left <= 0 and now_s >= self._sweeps_s[0] + SWEEPS_PERIOD_S:
+            confirmed.misses_left = LATER_MISSES
+            self._sweeps_s.append(now_s)
+            self._tasks.start(self._confirm_all(table))
+
+    async def _confirm(self, table: Table, marks: Marks) -> _ConfirmedMarks:
+        definition = table.number, table.version
         if definition not in [(one.number, one.version) for one in await self._newest(frozenset([table.name.lower()]))]:
             raise TableRedefined(table)
         if definition not in self._confirmed and len(self._confirmed) >= TABLES_MAX:
             del self._confirmed[next(iter(self._confirmed))]
-        self._confirmed.setdefault(definition, {})[fence] = mark
+        confirmed = self._confirmed.setdefault(definition, _ConfirmedMarks())
+        confirmed.marks |= marks
+        return confirmed
+
+    async def _confirm_all(self, table: Table) -> None:
+        """Spares a busy table a confirmation for each vShard. No statement waits for this, since it needs them all."""
+        keys = KeyClient(self._connections)
+        try:
+            with suppress(SqlError):
+                await self._confirm(table, await keys.watch_key_versions(_all_fences(table)))
+                await keys.call([(b"UNWATCH",)])
+        finally:
+            keys.release()

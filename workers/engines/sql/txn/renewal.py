@@ -4,18 +4,22 @@ Marks belong to one worker's table, so they end when the key gets another leader
 a transaction that outlasts its statement notes a digest of each key that it depends on. A fence has no value: it stands
 for its table's definition.
 
-Invariant: a digest is noted only if the key's mark has held from before the statement's reads until after the digest
-was read. A new mark replaces it only if the key had the same digest after it got that mark.
+Invariant: a digest is that of the very reply that a statement has used, or else the key's mark has held from before the
+statement's reads until after the digest was read. A new mark replaces it only if the key had the same digest after it
+got that mark.
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable
+from typing import Any
+
+from msgspec import msgpack
 
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.schema.table import Table
+from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import Newest, fenced_table_name
 from workers.engines.sql.txn.marks import NEVER_HOLDS, KeyClient, Marks, is_prefix_name, key_exists
 
@@ -30,6 +34,10 @@ def has_value(name: bytes) -> bool:
     return not (is_prefix_name(name) or fenced_table_name(name))
 
 
+def _digest(reply: Any) -> bytes:
+    return hashlib.sha256(msgpack.encode(reply)).digest()
+
+
 class MarkRenewal:
     """What the marks of one transaction stand for. Methods raise SqlError."""
 
@@ -37,6 +45,7 @@ class MarkRenewal:
         self._keys, self._newest = keys, newest
         self.definitions = dict[str, Table]()  # by name: the first definition on which the transaction has relied
         self._digests = dict[MarkedKey, bytes]()
+        self._reads = dict[MarkedKey, Command]()  # the commands whose replies were digested, where that was not DUMP
         self._renewed = dict[MarkedKey, bytes]()
 
     def latest_marks(self, marked: Iterable[MarkedKey]) -> Marks:
@@ -47,6 +56,17 @@ class MarkRenewal:
             if found.setdefault(one[0], mark) != mark:
                 found[one[0]] = NEVER_HOLDS
         return found
+
+    def is_renewable(self, marked: MarkedKey) -> bool:
+        return marked in self._digests or not has_value(marked[0])
+
+    def note_reply(self, marked: MarkedKey, read: Command, reply: Any) -> None:
+        if marked not in self._digests and key_exists(marked[1]):
+            self._digests[marked] = _digest(reply)
+            self._reads[marked] = read
+
+    def note_missing(self, marked: MarkedKey) -> None:
+        self._digests.setdefault(marked, MISSING)
 
     async def note_digests(self, read: Marks, others: Iterable[bytes] = ()) -> Marks:
         """Notes the digests of keys that a statement has finished reading. Returns the current marks of all keys."""
@@ -71,10 +91,21 @@ class MarkRenewal:
         tables = {fenced_table_name(one[0]) or "" for one in ended if one not in self._digests}
         if not await self._are_definitions_current(tables):
             return None
-        digests, _ = await self._read_digests({(name, current[name]) for name, _ in valued}, ())
-        if any(digests[one[0]] != self._digests[one] for one in valued):
+        dumped = [one for one in valued if one not in self._reads]
+        digests, _ = await self._read_digests({(name, current[name]) for name, _ in dumped}, ())
+        if any(digests[one[0]] != self._digests[one] for one in dumped):
+            return None
+        if not await self._are_replies_unchanged([one for one in valued if one in self._reads]):
             return None
         self._renewed |= {one: current[one[0]] for one in ended}
+        return True
+
+    async def _are_replies_unchanged(self, marked: list[MarkedKey]) -> bool:
+        for at in range(0, len(marked), DUMPS_MAX):
+            batch = marked[at : at + DUMPS_MAX]
+            replies = await self._keys.call([self._reads[one] for one in batch])
+            if [*map(_digest, replies)] != [self._digests[one] for one in batch]:
+                return False
         return True
 
     async def _are_definitions_current(self, names: set[str]) -> bool:
@@ -96,5 +127,5 @@ class MarkRenewal:
             values, marks = await self._keys.read_then_watch(
                 [(b"DUMP", one) for one in some], watched if is_last else ()
             )
-            digests |= {name: hashlib.sha256(value or b"").digest() for name, value in zip(some, values, strict=True)}
+            digests |= {name: _digest(value) for name, value in zip(some, values, strict=True)}
         return digests, marks

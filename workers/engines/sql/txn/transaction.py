@@ -59,6 +59,7 @@ from workers.engines.sql.values.storing import Texts, to_arrow
 ROWS_MAX = 50_000  # fewer than the keys that a worker can watch
 BYTES_MAX = 16 << 20  # a transaction of the node takes 17 MiB, with its own framing
 FRAME_BYTES = 16  # the overhead for each argument of a command
+EARLY_KEYS_MAX = 100  # a statement with more keys reads them before it asks for locks
 COMMITS_MAX = 500  # attempts while other columns of parent rows keep changing
 GUARDED_COMMANDS = 200  # a commit with more commands is large
 RENEWALS_MAX = 10  # attempts while marks keep ending
@@ -119,6 +120,7 @@ class StatementStep:
 
     table: Table | None = None  # the written table
     locks: LockMode = LockMode.NONE  # how the statement locks the rows that it reads
+    locks_early: bool = False  # it may ask for the locks of its writes before it reads
     taken: Marks = field(default_factory=dict)  # the WATCH version of each key from before it was read
     locked: Marks = field(default_factory=dict)
     rows: dict[str, Texts | None] = field(default_factory=dict)  # new rows by key, or None for a deleted one
@@ -344,6 +346,26 @@ class Transaction:
 
     # ---- writes ----
 
+    async def lock_before_reads(
+        self, step: StatementStep, keys: dict[str, Strength], changed_rows: Iterable[str] = ()
+    ) -> None:
+        """Asks for the locks that a step will need if its rows are as expected. A statement that commits by itself
+        reads meanwhile, since its commit notices a change, and it can begin again."""
+        locks = self._locks
+        if not (locks and step.locks_early and step.table) or step.taken or len(keys) > EARLY_KEYS_MAX:
+            return
+        table_lock = table_lock_name(step.table.name)
+        if self.is_isolated or not locks.not_yet_held({table_lock: Strength.UPDATE}):
+            return
+        wanted = {table_lock: Strength.SHARE}
+        for key, strength in keys.items():
+            wanted[key_lock_name(key)] = strength
+        for key in changed_rows:
+            wanted[change_lock_name(key)] = Strength.UPDATE
+        locks.ask_early(wanted, is_brief=self.is_one_statement)
+        if not self.is_one_statement:
+            await locks.wait_for_early()
+
     async def lock(self, steps: Sequence[StatementStep]) -> bool:
         """Waits for the locks of computed steps, and returns whether any is new. They are taken in the order of their
         names, so two statements on the same rows cannot deadlock."""
@@ -351,6 +373,30 @@ class Transaction:
             return False
         wanted = _locks_for_steps(steps, locks)
         return bool(locks.not_yet_held(wanted)) and await locks.acquire(wanted, len(self._steps))
+
+    async def lock_and_verify(self, steps: Sequence[StatementStep], commits_at_once: bool) -> None:
+        """Gives a statement's steps their locks. Raises StaleRead if what they have read has changed before that,
+        unless the commit follows and finds it."""
+        is_locked_late = False
+        if locks := self._locks:
+            missing = locks.not_yet_held(_locks_for_steps(steps, locks))
+            if not await locks.adopt_early(missing, len(self._steps)) and missing:
+                is_locked_late = await locks.acquire(dict(missing), len(self._steps))
+        if (is_locked_late and not commits_at_once) or (self.outlasts_statement and not self._are_renewable(steps)):
+            await self.verify_steps(steps)
+
+    def _are_renewable(self, steps: Sequence[StatementStep]) -> bool:
+        return all(self._renewal.is_renewable(marked) for step in steps for marked in step.versions_to_check.items())
+
+    def note_row(self, step: StatementStep, read: Command, reply: Any) -> None:
+        """Lets the reply to a read of a whole row stand for the row when its mark is renewed."""
+        if self.outlasts_statement and step.locks_early and not self.is_isolated:
+            self._renewal.note_reply((read[1], step.taken[read[1]]), read, reply)
+
+    def note_missing_key(self, step: StatementStep, name: bytes) -> None:
+        """Says that the step has learnt from a key's mark that it does not exist."""
+        if self.outlasts_statement:
+            self._renewal.note_missing((name, step.taken[name]))
 
     async def compute_step(self, step: StatementStep, computation: Awaitable[None]) -> None:
         """Awaits the computation that fills the step. Raises StaleRead if it has skipped a row or failed because of
@@ -733,8 +779,12 @@ def _written_keys(step: StatementStep, table: Table) -> dict[str, Strength]:
     """The locks on a step's rows and unique values. An update that keeps a row's key lets others refer to the row."""
     unique = tuple(index_prefix(table.name, one.number) for one in table.indexes if one.is_unique)
     found = {entry: Strength.UPDATE for entry in step.entries if entry.startswith(unique)}
+    has_random_keys = table.is_owned and all(index.number for index in table.indexes)
     for key, row in step.rows.items():
-        found[key] = Strength.UPDATE if row is None or key in step.inserted else Strength.NO_KEY_UPDATE
+        if key not in step.inserted:
+            found[key] = Strength.UPDATE if row is None else Strength.NO_KEY_UPDATE
+        elif not has_random_keys:  # no other session can name such a new row
+            found[key] = Strength.UPDATE
     return found
 
 

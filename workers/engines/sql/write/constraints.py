@@ -8,16 +8,16 @@ the references to a removed row would be.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.plan.index_keys import key_builder
-from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
+from workers.engines.sql.read.owned_reads import CachingRowReader, is_row_key, table_being_written
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix
-from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, Command, ForeignKey, Index, Table
+from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, REFERENCE, Command, ForeignKey, Index, Table
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
 from workers.engines.sql.values.ordered_keys import Entry, entry_commands, new_entries, ordered_indexes
 from workers.engines.sql.values.storing import Texts
@@ -82,9 +82,10 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
     ]
     references = [*_changed_references(table, changes)]
     parents = [one.parent_entry for one in references if one.is_new and not reader.is_check_deferred(one)]
-    await reader.load_rows_and_entries(
-        entries=[*(key for key, _ in moved if primary), *(one[0] for one in claimed), *parents]
-    )
+    new_values = dict.fromkeys([*(key for key, _ in moved if primary), *(one[0] for one in claimed)], Strength.UPDATE)
+    if step.locks_early and all(map(is_row_key, parents)):  # an entry does not tell which row will be locked
+        await reader.lock_before_reads(dict.fromkeys(parents, Strength.KEY_SHARE) | new_values)
+    await reader.load_rows_and_entries(entries=[*new_values, *parents], unused=new_values)
     await reader.watch_table_definition(keys[0] or changes[0].key)
     step.rows.update(dict.fromkeys(gone))
     for key, row in moved:
@@ -114,6 +115,21 @@ def _referable_columns(table: Table) -> set[int]:
     """The positions of the columns to which a foreign key could refer."""
     indexes = (one for one in table.indexes if one.is_unique and not one.is_computed)
     return {place for index in indexes for place in table.column_positions(index.columns)}
+
+
+@cached_on_argument
+def _constrained_columns(table: Table) -> set[str]:
+    """The columns of unique and foreign keys, in lower case."""
+    indexes = (index for index in table.indexes if index.is_unique or index.purpose == REFERENCE)
+    return {name.lower() for index in indexes for name in index.columns}
+
+
+def only_lock_of_change(table: Table, assigned: Collection[str]) -> Strength | None:
+    """The lock that an UPDATE of these columns takes on a row, or without columns a DELETE. Returns None if the row's
+    values lead to further locks."""
+    if assigned:
+        return Strength.NO_KEY_UPDATE if _constrained_columns(table).isdisjoint(assigned) else None
+    return None if any(index.is_unique and index.number for index in table.indexes) else Strength.UPDATE
 
 
 def _depend_on_old_rows(step: StatementStep, table: Table, changes: Sequence[RowChange]) -> None:

@@ -33,7 +33,7 @@ from workers.engines.sql.plan.expressions import Compiler, Compute
 from workers.engines.sql.plan.index_keys import implies_condition, key_builder
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import RangeSearch
-from workers.engines.sql.plan.statements import StatementPlan, plan_compiled_update
+from workers.engines.sql.plan.statements import plan_compiled_update
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.run.execute import TARGET
 from workers.engines.sql.schema.sequences import ColumnSequence
@@ -447,12 +447,11 @@ class OwnedTableWriter:
             assignment.check_constant_assignable(value.node, self.table.columns[place])
         if not reader.step.locks:
             with suppress(UnsupportedByPlan):
-                return await self._match_by_plan(reader, plan_compiled_update(update, self._bound, self.table))
+                return await self._match_by_plan(reader, update)
         return await self._match_by_query(reader, update)
 
-    async def _match_by_plan(
-        self, reader: CachingRowReader, plan: StatementPlan
-    ) -> tuple[dict[str, Texts], list[Texts]]:
+    async def _match_by_plan(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
+        plan = plan_compiled_update(update, self._bound, self.table)
         assert plan.assignments is not None
         frame = self._bound.frame
         for search in plan.uses[0].finder.searches(None):
@@ -460,13 +459,21 @@ class OwnedTableWriter:
                 if isinstance(search, RangeSearch):
                     rows = await reader.rows_in_ranges(search, search.ranges(frame))
                 else:
-                    rows = await reader.rows_by_index(search, search.index_entry_keys(frame))
+                    keys = search.index_entry_keys(frame)
+                    if search.names_rows:
+                        await self._lock_named_rows(reader, update, keys)
+                    rows = await reader.rows_by_index(search, keys)
             except UnsupportedByPlan:
                 continue
             matches = plan.assignments.apply(frame, search.filter_rows(frame, rows), {})
             self._note_plan(plan, [search])
             return matches
         raise UnsupportedByPlan
+
+    async def _lock_named_rows(self, reader: CachingRowReader, update: Update, keys: list[str]) -> None:
+        if strength := constraints.only_lock_of_change(self.table, update.assignments):
+            pending = self._transaction.uncommitted_rows(self.table)
+            await reader.lock_before_reads(dict.fromkeys(keys, strength), [key for key in keys if key not in pending])
 
     async def _stored_row_batches(self) -> AsyncIterator[dict[str, Texts]]:
         """All rows as the transaction sees them, from the store."""
