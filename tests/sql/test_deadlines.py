@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.sql.test_locks import simulate
+from tests.sql.simulated_cluster import simulate
 from workers.engines.sql.deadlines import Deadline, Watchdog
 
 

@@ -4,7 +4,6 @@ import asyncio
 import itertools
 import random
 import secrets
-import selectors
 from collections import Counter
 from contextlib import suppress
 from functools import partial
@@ -14,6 +13,7 @@ import pytest
 from msgspec import Struct, msgpack
 
 from nodedb_node.native.kernels import slot_of_key
+from tests.sql.simulated_cluster import simulate
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.leases import ANNOUNCE_LOSS, LEASE_S, LOSS_KEY, Leadership, LockReply
@@ -85,25 +85,6 @@ def test_a_reader_queues_behind_a_writer_unless_that_would_deadlock():
     assert [ticket for _, ticket, _ in table.outcomes] == [0, 1]
     table.acquire(0, Acquire(4, 1, [("b", SHARE)]))
     assert table.outcomes[2:] == [(0, 3, Outcome.GRANTED)]
-
-
-class SimulatedTime(selectors.SelectSelector):
-    now = 1_000.0
-
-    def select(self, timeout=None):
-        self.now += timeout + 1e-7
-        assert self.now < 10_000, "no progress"
-        return []
-
-    def loop(self):
-        loop = asyncio.SelectorEventLoop(self)
-        loop.time = lambda: self.now
-        return loop
-
-
-def simulate(work):
-    with asyncio.Runner(loop_factory=SimulatedTime().loop) as runner:
-        return runner.run(work)
 
 
 class Network:
