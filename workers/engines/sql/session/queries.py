@@ -166,12 +166,13 @@ class Queries:
             with self._limit_selection(TIMED_OUT if self._state.timeout_ms else UNREACHABLE):
                 if await locker.can_read_unlocked(statement, name, search.index_entry_keys(frame)):
                     locker = None
-        with self._limit_selection():
-            (matching,) = await reader.read([lookup], locker is not None)
-            result, rows = selection.result(frame, matching)
-        if locker and not await locker.lock_read_rows(statement, name, [key for key, _ in rows], reader.marks):
-            raise RowsChanged
-        return result
+        for _ in range(2):  # rows that have changed during the wait for their locks are read again
+            with self._limit_selection():
+                (matching,) = await reader.read([lookup], locker is not None)
+                result, rows = selection.result(frame, matching)
+            if not locker or await locker.lock_read_rows(statement, name, [key for key, _ in rows], reader.marks):
+                return result
+        raise RowsChanged
 
     def _limit_selection(self, late: tuple[str, ...] = TIMED_OUT) -> SelectionLimit:
         self._selection_limit = SelectionLimit(self._state, late)
