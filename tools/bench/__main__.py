@@ -28,6 +28,7 @@ from tools.bench import lanes as lane_run
 from tools.bench import large as large_run
 from tools.bench import memory as memory_run
 from tools.bench import mirror as mirror_run
+from tools.bench import oltp as oltp_run
 from tools.bench import paired as paired_run
 from tools.bench import pauses as pause_run
 from tools.bench import profile as profile_run
@@ -593,6 +594,34 @@ def sql(base: Path, nodes: int, workers: int, rows: int, samples: int, rounds: i
     for one in sql_run.measure(base, nodes, workers, rows, samples, rounds):
         told = f"{one.ms:6.0f} ms {one.cpu_ms:6.0f} ms of CPU, p99 of GET {one.p99:4.1f} ×"
         console.print(f"{one.name:12} {one.error or told}  {sql_run.STATEMENTS[one.name]}", highlight=False)
+
+
+@main.command()
+@directory_option
+@click.option(
+    "--baseline",
+    type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
+    help="A built checkout to compare with too.",
+)
+@click.option(
+    "--workload", "names", multiple=True, type=click.Choice([*oltp_run.WORKLOADS]), help="Repeat; default: all."
+)
+@click.option("--workers", default=2, show_default=True, type=click.IntRange(1))
+@click.option("--clients", default=4, show_default=True, type=click.IntRange(1))
+@click.option("--rounds", default=3, show_default=True, type=click.IntRange(1))
+@click.option("--scale", default=1.0, show_default=True, type=click.FloatRange(0.01), help="Of the work in a round.")
+def oltp(
+    base: Path, baseline: Path | None, names: tuple[str, ...], workers: int, clients: int, rounds: int, scale: float
+) -> None:
+    """Compares the CPU time of a transaction of pgbench or sysbench, and of a row of COPY, with PostgreSQL's."""
+    results = oltp_run.compare(base, baseline, names or [*oltp_run.WORKLOADS], workers, clients, rounds, scale)
+    try:
+        with contextlib.closing(results):
+            for workload, cpu_ms, ratios in results:
+                others = (f"{ratio:6.2f} × {name} ({cpu_ms[name]:.3f} ms)" for name, ratio in ratios.items())
+                console.print(f"{workload:16}{cpu_ms['checkout']:8.3f} ms of CPU", *others, highlight=False)
+    except oltp_run.BenchFailed as error:
+        raise click.ClickException(str(error)) from None
 
 
 @main.command()
