@@ -128,6 +128,7 @@ GRAPH_DENSE_REPLIES = 14  # bitmaps of nodes without deleted ids: workers/engine
 INDEPENDENT_REQUESTS = 14  # a leader keeps no order for other nodes: csrc/groups/queues/older_nodes.h
 LABEL_SETS = 14  # remote read looks up several values of a label: csrc/commands/series/table.h
 LEADER_ZONES = 14  # the list of members names the zones that lead: nodedb_node/placement/leader_zones.py
+SQL_LATE_PRIMARY_KEYS = 14  # an added primary key names the rows: workers/engines/sql/ddl/primary_keys.py
 SQL_NOT_VALID = 14  # constraints whose older rows have not been checked: workers/engines/sql/schema/table.py
 SQL_KEPT_SNAPSHOTS = 14  # a read-only transaction keeps a snapshot: workers/engines/sql/session/read_only_snapshot.py
 

@@ -686,3 +686,37 @@ def test_the_replica_role_switches_foreign_keys_off(node, client, keys):
     keys.execute_command("SQL", "SET session_replication_role = origin")
     with pytest.raises(redis.ResponseError, match="no effect"):
         keys.execute_command("SQL", "SET session_replication_role = replica")
+
+
+def row_names(keys, table):
+    return sorted(key.rpartition(":")[2] for key in keys.keys(f"sql:table:{table}:*"))
+
+
+def test_a_late_primary_key_names_the_rows(client, keys):
+    client.execute("CREATE TABLE t (id int, code int UNIQUE, up int REFERENCES t (code), n int); CREATE INDEX ON t (n)")
+    client.execute("INSERT INTO t SELECT i, -i, -1, i % 7 FROM generate_series(1, 1500) s(i)")
+    for odd_row, code in (("1", "23505"), ("NULL", "23502")):
+        client.execute(f"INSERT INTO t VALUES ({odd_row}, 0, NULL, 0)")
+        assert state(client, "ALTER TABLE t ADD PRIMARY KEY (id)") == code
+        assert client.execute("DELETE FROM t WHERE code = 0").rowcount == 1
+        assert not keys.keys("sql:index:t:order:0:*") and not rows(client, "CHECK TABLE t")
+    client.execute("ALTER TABLE t ADD PRIMARY KEY (id)")
+    assert row_names(keys, "t") == sorted(map(str, range(1, 1501)))
+    assert rows(client, "SELECT code FROM t WHERE id >= 1499 ORDER BY id") == [(-1499,), (-1500,)]
+    assert state(client, "INSERT INTO t (id) VALUES (7)") == "23505"
+    assert state(client, "INSERT INTO t (code) VALUES (7)") == "23502"
+    assert not rows(client, "CHECK TABLE t")
+
+
+@pytest.mark.parametrize("is_in_block", [False, True])
+def test_another_primary_key_takes_names_that_rows_still_have(client, keys, is_in_block):
+    client.execute("CREATE TABLE t (a int PRIMARY KEY, b int, n int UNIQUE)")
+    client.execute("INSERT INTO t VALUES (1, 2, 1), (2, 1, 2), (3, 3, 3), (4, 5, 4), (5, 6, 5)")
+    change = ["ALTER TABLE t DROP CONSTRAINT t_pkey", "ALTER TABLE t ADD PRIMARY KEY (b)"]
+    client.execute(f"BEGIN; UPDATE t SET n = 9 WHERE a = 1; {'; '.join(change)}; ROLLBACK")
+    assert rows(client, "SELECT n FROM t WHERE a = 1") == [(1,)] and not rows(client, "CHECK TABLE t")
+    for text in ["; ".join(change)] if is_in_block else change:
+        client.execute(text)
+    assert row_names(keys, "t") == ["1", "2", "3", "5", "6"]
+    assert rows(client, "SELECT a FROM t WHERE b > 0 ORDER BY b") == [(2,), (1,), (3,), (4,), (5,)]
+    assert not rows(client, "CHECK TABLE t")

@@ -1,4 +1,4 @@
-"""Real sessions and the real lock table under seeded faults. Former faults of locking are put back, and must be found."""
+"""Real sessions and the real lock table under seeded faults. Former faults are put back, and must be found."""
 
 import asyncio
 import itertools

@@ -68,6 +68,7 @@ class BatchRunner:
         self.fences = fences
         self._check_cancelled = check_cancelled
         self._locks = locks
+        self.is_undoable = True  # otherwise a rollback of the log's transaction only stops further batches
         self._connections, self._size, self.log = connections, KEYS_MAX, log or UndoLog()
 
     def nested_runner(self, ignores_cancel: bool = False) -> BatchRunner:
@@ -79,6 +80,10 @@ class BatchRunner:
             self.log,
             self._locks,
         )
+
+    @property
+    def _keeps_undo_log(self) -> bool:
+        return bool(self.log.block) and self.is_undoable
 
     async def scan_keys(self, *prefixes: str) -> AsyncIterator[list[bytes]]:
         """Yields batches of the keys under prefixes of equal length, in one walk over all keys."""
@@ -149,7 +154,9 @@ class BatchRunner:
             await work(reader, some)
             await reader.watch_table_definition(some[0])
             transaction.add_step(reader.step)
-            await (transaction.commit_undoably(self.log) if self.log.block else transaction.commit())
+            if self.log.block and not self.is_undoable:
+                transaction.add_step(StatementStep(locked=await self.log.watch_for_rollback(transaction.keys)))
+            await (transaction.commit_undoably(self.log) if self._keeps_undo_log else transaction.commit())
         except SqlError as error:
             self._size = max(1, len(some) // 4)
             if error.code == TOO_LARGE[0] and len(some) > 1:
@@ -164,12 +171,22 @@ class BatchRunner:
         await self.run_over_prefix(table, prefix, _delete_batch)
 
     async def delete_index_entries(self, table: Table) -> None:
-        """An undo log cannot keep a whole bucket, so in a block the buckets first lose their members."""
-        if self.log.block:
-            for bucket in [key async for keys in self.scan_keys(buckets_prefix(table)) for key in keys]:
-                async for members in self.scan_members(bucket):
-                    await self.run(table, [bucket.decode()], partial(_remove_members, members))
+        if self._keeps_undo_log:
+            buckets = [key async for keys in self.scan_keys(buckets_prefix(table)) for key in keys]
+            await self._empty_buckets(table, buckets)
         await self.delete_prefix(table, table.index_entries_prefix)
+
+    async def delete_buckets(self, table: Table, buckets: list[str]) -> None:
+        if self._keeps_undo_log:
+            await self._empty_buckets(table, [*map(str.encode, buckets)])
+        else:
+            await self.delete_keys(table, buckets)
+
+    async def _empty_buckets(self, table: Table, buckets: list[bytes]) -> None:
+        """An undo log cannot keep a whole bucket, so it loses its members in batches."""
+        for bucket in buckets:
+            async for members in self.scan_members(bucket):
+                await self.run(table, [bucket.decode()], partial(_remove_members, members))
 
     async def delete_keys(self, table: Table, keys: list[str]) -> None:
         await self.run(table, keys, _delete_batch)

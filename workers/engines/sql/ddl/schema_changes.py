@@ -18,15 +18,18 @@ from typing import Protocol
 
 from msgspec import structs
 
+from nodedb_node.membership import levels
 from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
 from workers.engines.sql.ddl.definitions import NOT_ORDERED, SchemaDraft
 from workers.engines.sql.ddl.leases import LeaseDrain
+from workers.engines.sql.ddl.primary_keys import RowRenamer
 from workers.engines.sql.ddl.rebuild import TableRebuilder
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.owned_ddl import (
     Action,
     AddColumn,
     Alter,
+    Constraint,
     CreateTable,
     NamedObjectsStatement,
     Rename,
@@ -44,7 +47,17 @@ from workers.engines.sql.schema.owned_keys import (
     sequences_prefix,
 )
 from workers.engines.sql.schema.sequences import ColumnSequence, find_sequence
-from workers.engines.sql.schema.table import BUCKETS, BUCKETS_MAX, ENUM, PRESENCE, Column, ForeignKey, Index, Table
+from workers.engines.sql.schema.table import (
+    BUCKETS,
+    BUCKETS_MAX,
+    ENUM,
+    PRESENCE,
+    PRIMARY,
+    Column,
+    ForeignKey,
+    Index,
+    Table,
+)
 from workers.engines.sql.txn.fences import TableRedefined, bump_schema_fences
 from workers.engines.sql.values import assignment, storing
 from workers.engines.sql.values.ordered_keys import OrderedIndex, entry_commands
@@ -82,10 +95,13 @@ class SchemaChanger:
         dialect: Dialect,
         settle: Settle,
         drain: LeaseDrain,
-        orders_indexes: bool,
+        level: int,
+        commits_at_once: bool,
     ) -> None:
-        """orders_indexes: all nodes maintain ordered entries."""
-        self._orders_indexes = orders_indexes
+        """level: the cluster's apply level. commits_at_once: the statement is its whole transaction."""
+        self._orders_indexes = level >= levels.SQL_ORDERED_INDEXES
+        self._renames_rows = level >= levels.SQL_LATE_PRIMARY_KEYS
+        self._commits_at_once = commits_at_once
         self._catalog, self._user, self._batches = catalog, user, batches
         self._select, self._dialect, self._settle, self._drain = select, dialect, settle, drain
 
@@ -248,7 +264,7 @@ class SchemaChanger:
             await self._settle([table.name for table in tables], True, _are_additions(draft.changes))
         for done, (name, action) in enumerate(actions):
             try:
-                await self._run_action(name, action)
+                await self._run_action(name, action, is_alone=self._commits_at_once and len(actions) == 1)
             except SqlError as error:
                 if done and not self._in_transaction_block:
                     message = f"{error.message}; the first {done} of the statement's changes stay"
@@ -256,12 +272,15 @@ class SchemaChanger:
                 raise
         return draft.notice
 
-    async def _run_action(self, name: str, action: Action) -> None:
+    async def _run_action(self, name: str, action: Action, is_alone: bool) -> None:
         if isinstance(action, Rename) and not action.part:
             await self.purge_dropped_table(action.new)
         draft = await self._load_draft()
         table = draft.require_owned_table(name)
         draft.alter(name, action)
+        if isinstance(action, Constraint) and action.purpose == PRIMARY and self._renames_rows:
+            await self._add_primary_key(table, draft.require_owned_table(name), is_alone)
+            return
         if isinstance(action, AddColumn) and draft.changes and _default_differs_by_row(action.column):
             await self._catalog.redefine(Redefine(self._user, [table], is_trial=True))
             await self._settle([after.name for _, after in draft.changes], True)
@@ -274,6 +293,26 @@ class SchemaChanger:
             )
             return
         await self._rebuild_table(draft)
+
+    async def _add_primary_key(self, before: Table, after: Table, is_alone: bool) -> None:
+        """Lets the key name the rows, as that of a new table does. Other sessions wait for the table."""
+        primary = structs.replace(after.indexes[-1], number=0, is_ready=True)
+        after = structs.replace(after, indexes=[*before.indexes, primary], last_index=before.last_index)
+        await self._catalog.redefine(Redefine(self._user, [after], is_trial=True))
+        await self._settle([before.name], True)
+        batches = self._batches.nested_runner()
+        batches.is_undoable = not is_alone
+        renamer = RowRenamer(batches, before, primary)
+        try:
+            await renamer.run()
+        except SqlError:
+            if is_alone:
+                batches = self._batches.nested_runner(ignores_cancel=True)
+                batches.is_undoable = False
+                with suppress(SqlError):
+                    await renamer.delete_entries(batches)
+            raise
+        await self._publish_definitions([after])
 
     async def _rebuild_table(self, draft: SchemaDraft) -> None:
         """Applies a change that converts or moves keys, while other sessions wait for the tables."""
@@ -438,7 +477,7 @@ class SchemaChanger:
             elif (column.not_null or not is_same_for_all) and await self._has_matching_row(before, "true"):
                 if not is_same_for_all:
                     raise unsupported_error("adding a column with another value for each row beside older nodes")
-                raise _null_values_error(after, column)
+                raise constraints.null_values_error(after, column)
         if len(after.columns) < len(before.columns) and not any(one.not_null for one in after.columns):
             filling[PRESENCE] = ""
         if [one.name for one in after.columns] == [one.name for one in before.columns]:
@@ -464,7 +503,7 @@ class SchemaChanger:
                 and not (old and old.not_null)
                 and await self._has_matching_row(table, f"{name} IS NULL")
             ):
-                raise _null_values_error(table, column)
+                raise constraints.null_values_error(table, column)
             is_shorter = old is not None and 0 < column.chars_max < (old.chars_max or column.chars_max + 1)
             if is_shorter and await self._has_matching_row(table, f"length({name}) > {column.chars_max}"):
                 raise SqlError("22001", f'column "{column.name}" has values of more than {column.chars_max} characters')
@@ -494,11 +533,6 @@ def _new_indexes(before: Table, table: Table) -> list[Index]:
 def _retired_fields(failed: Table, table: Table) -> list[str]:
     """Returns the hash fields that a failed change may have left in rows, and that no column reads."""
     return [*({*table.retired, *failed.retired, *failed.field_paths} - {*table.field_paths})]
-
-
-def _null_values_error(table: Table, column: Column) -> SqlError:
-    message = f'column "{column.name}" of relation "{table.name}" contains null values'
-    return constraints.violation_error("23502", message, table.name, column=column.name)
 
 
 async def _backfill_rows(reader: CachingRowReader, keys: list[str]) -> None:
@@ -542,9 +576,7 @@ async def _build_index(index: Index, reader: CachingRowReader, keys: list[str]) 
         reader.lock(entry)
         if len(reader.row_keys_in_index_entry(entry)) > 1:
             await reader.check_stale_reads()
-            message = f'could not create unique index "{index.name}"'
-            detail = f"{entry_of.describe(rows[key])} is duplicated."
-            raise constraints.violation_error("23505", message, table.name, constraint=index.name, detail=detail)
+            raise constraints.duplicated_value_error(table, index, rows[key])
     for reference in (one for one in table.foreign_keys if one.name == index.name and one.is_valid):
         await _check_foreign_key(reference, reader, [*rows])
     step.commands += constraints.index_entry_commands(step)

@@ -103,7 +103,7 @@ class RowLocker:
         return 0 < len(wanted) <= LOCKS_MAX and await self._locks.are_free(wanted)
 
     async def lock_read_rows(self, statement: postgres.Statement, table: str, keys: list[str], marks: Marks) -> bool:
-        """Locks the rows that a plan has read. Returns whether they are unchanged; otherwise they must be read again."""
+        """Locks the rows that a plan has read. Returns False if they have changed, and must be read again."""
         await self._locks.acquire(await self._planned_locks(statement, table, keys), self._number)
         if not self.commits_at_once and await self._transaction.keys.changed_keys(marks):
             return False

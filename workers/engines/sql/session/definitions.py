@@ -128,7 +128,8 @@ class Definitions:
             self._state.dialect,
             self.prepare_for_ddl,
             LeaseDrain(self._state.locks, check_cancelled, is_concurrent),
-            (await self._state.visible_tables(frozenset())).level >= levels.SQL_ORDERED_INDEXES,
+            (await self._state.visible_tables(frozenset())).level,
+            self._state.mode is not CommitMode.DEFERRED,
         )
 
     async def _delete_obsolete_keys(self, changes: Changes | None) -> None:

@@ -17,7 +17,17 @@ from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, is_row_key, table_being_written
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix
-from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, REFERENCE, Command, ForeignKey, Index, Table
+from workers.engines.sql.schema.table import (
+    CASCADE,
+    INDEX,
+    PRESENCE,
+    REFERENCE,
+    Column,
+    Command,
+    ForeignKey,
+    Index,
+    Table,
+)
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
 from workers.engines.sql.values.ordered_keys import Entry, entry_commands, new_entries, ordered_indexes
 from workers.engines.sql.values.storing import Texts
@@ -48,6 +58,19 @@ def check_not_null(table: Table, rows: Sequence[Texts]) -> None:
 def duplicate_key_error(table: Table, index: Index, row: Texts) -> SqlError:
     message = f'duplicate key value violates unique constraint "{index.name}"'
     detail = f"{key_builder(table, index).describe(row)} already exists."
+    return violation_error("23505", message, table.name, constraint=index.name, detail=detail)
+
+
+def null_values_error(table: Table, column: Column) -> SqlError:
+    """The error for a change of the definition that existing rows violate."""
+    message = f'column "{column.name}" of relation "{table.name}" contains null values'
+    return violation_error("23502", message, table.name, column=column.name)
+
+
+def duplicated_value_error(table: Table, index: Index, row: Texts) -> SqlError:
+    """The error for a new unique index that existing rows violate."""
+    message = f'could not create unique index "{index.name}"'
+    detail = f"{key_builder(table, index).describe(row)} is duplicated."
     return violation_error("23505", message, table.name, constraint=index.name, detail=detail)
 
 
