@@ -13,7 +13,7 @@ from tests.process.postgresql import postgresql
 from tests.process.test_postgresql import again, connected
 from tests.process.test_sql_blocks import outcome
 from tests.seeds import rounds
-from tests.sql.interleavings import NODE_SCHEMA, WITNESS_SCHEMA, Interleaving, SessionPair
+from tests.sql.interleavings import LEVELS, NODE_SCHEMA, WITNESS_SCHEMA, Interleaving, SessionPair
 
 pytestmark = pytest.mark.process
 
@@ -148,9 +148,10 @@ def sessions(node):
         yield pairs
 
 
-def test_random_interleavings(sessions, probes):
+@pytest.mark.parametrize("level", [LEVELS[0], *(pytest.param(level, marks=pytest.mark.slow) for level in LEVELS[1:])])
+def test_random_interleavings(sessions, probes, level):
     for rng in rounds(25):
-        with Interleaving(sessions[: rng.choice([2, 3])], probes.count_waiters) as interleaving:
+        with Interleaving(sessions[: rng.choice([2, 3])], probes.count_waiters, level) as interleaving:
             interleaving.run_randomly(rng, 16)
 
 

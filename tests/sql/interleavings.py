@@ -2,6 +2,9 @@
 
 At the node a statement really waits. PostgreSQL gives up its wait at once, and gets the statement again after each
 step. So it shows what the node promises: a statement that has waited sees all rows as they are afterwards.
+
+Above READ COMMITTED the node shows no old rows either. So PostgreSQL stays at that level, and the only other right
+outcome is 40001, after another transaction has committed a write.
 """
 
 import random
@@ -14,6 +17,9 @@ from psycopg import pq
 
 WAITS = "55P03"
 DEADLOCK = "40P01"
+CONFLICT = "40001"
+LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
+WRITES = ("INSERT", "UPDATE", "DELETE")
 PATIENCE_S = 120
 POLL_S = 0.002
 
@@ -103,6 +109,8 @@ class SessionPair:
         self.statement = ""  # the running one
         self.has_waited = False  # in this transaction
         self.is_overtaken = False  # others have read or written during the statement's wait
+        self.has_written = False  # in this transaction
+        self.may_conflict = False  # it is isolated, and another transaction has committed a write since its start
         witness.execute("SET lock_timeout = 1")
 
     @property
@@ -138,13 +146,17 @@ class SessionPair:
             self.take_outcome()
         self.node.execute("ROLLBACK")
         self.ask_witness("ROLLBACK")
-        self.has_waited = False
+        self.end_transaction()
+
+    def end_transaction(self) -> None:
+        self.has_waited = self.has_written = self.may_conflict = False
 
 
 class Interleaving:
     """One history. Only one session stays waiting, since the order in which several go on is not defined."""
 
-    def __init__(self, sessions: list[SessionPair], count_waiters: Callable[[], int]) -> None:
+    def __init__(self, sessions: list[SessionPair], count_waiters: Callable[[], int], level: str = LEVELS[0]) -> None:
+        self._level = level  # of the node's blocks
         self._sessions = sessions
         self._count_waiters = count_waiters
         self._history = list[str]()
@@ -187,7 +199,8 @@ class Interleaving:
         waiter = next((one for one in self._sessions if one.statement), None)
         session.statement = text
         session.is_overtaken = False
-        session.node.pgconn.send_query(text.encode())
+        at_node = f"BEGIN ISOLATION LEVEL {self._level}" if text == "BEGIN" else text
+        session.node.pgconn.send_query(at_node.encode())
         self._compare(session)
         if waiter:
             waiter.is_overtaken |= text not in ("BEGIN", "COMMIT", "ROLLBACK")
@@ -215,12 +228,18 @@ class Interleaving:
             session.has_waited = True
         elif outcome == DEADLOCK and has_spare_locks:
             expected = DEADLOCK
+        elif outcome == CONFLICT and session.may_conflict:
+            expected = CONFLICT
         else:
             expected = session.ask_witness(text)
             if expected == WAITS and session.is_overtaken:
                 raise Incomparable
         assert outcome == expected, "\n".join([*self._history, f"PostgreSQL: {expected}"])
-        if outcome == DEADLOCK or session.node.pgconn.transaction_status == pq.TransactionStatus.INERROR:
+        session.has_written |= outcome.startswith(WRITES)
+        if outcome in (DEADLOCK, CONFLICT) or session.node.pgconn.transaction_status == pq.TransactionStatus.INERROR:
             session.roll_back()
         elif not (session.statement or session.is_in_block):
-            session.has_waited = False
+            if session.has_written and text != "ROLLBACK" and self._level != LEVELS[0]:
+                for other in self._sessions:
+                    other.may_conflict |= other.is_in_block
+            session.end_transaction()
