@@ -635,4 +635,5 @@ class Worker:
     @property
     def awaits_commits(self) -> bool:
         """Whether a component must be notified of each commit. For others, such as checkpoints, the tick suffices."""
-        return self.shutdown.begun or self.engines.active or (self.documents is not None and self.documents.awaited)
+        awaits_document = self.documents is not None and self.documents.awaited
+        return self.shutdown.begun or self.engines.awaits_commits or awaits_document

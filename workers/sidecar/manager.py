@@ -116,6 +116,7 @@ class Sidecar(Generic[D]):
         self._places: dict[int, int] = {}  # declaration number → its place (slot) in the feed
         self._declared: dict[int, D] = {}  # the indexes or tables, by number
         self.suspended = set[int]()  # the declarations whose rows are not sent until `rescan`
+        self.gathers_changes = False  # they wait for the worker's tick or a request, which saves two wake-ups a write
         self._acceptor: Acceptor | None = None
         self.shared = -1  # a shared-memory descriptor that the sidecar process inherits
         self.more_fds = list[int]()  # further descriptors that it inherits

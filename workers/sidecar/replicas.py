@@ -28,6 +28,10 @@ class ReplicaBarrier:
         feed.signal_leader_replies(self._eventfd)
         host.loop.add_reader(self._eventfd, self._on_leader_reply)
 
+    @property
+    def has_waiters(self) -> bool:
+        return bool(self._waiting)
+
     async def wait(self, vshards: bytes, since_us: int) -> None:
         """Returns when these vShards have all writes that were acknowledged before `since_us`. Raises Refused."""
         until_us = now_us() + WAIT_US
@@ -37,6 +41,7 @@ class ReplicaBarrier:
             self._waiting.append(changed := self._host.loop.create_future())
             if state == ASKING:
                 self._host.turns.on_remote(propose=False)
+            self._host.turns.flush(now_us())  # C then reports each commit
             await changed
 
     def _on_leader_reply(self) -> None:

@@ -141,12 +141,12 @@ class Router(Generic[C]):
             self._host.engine.protect_tables([])
 
     @property
-    def active(self) -> bool:
-        """Whether any sidecar has an index or table, and so needs changed rows."""
-        for sidecar in self._sidecars:  # noqa: SIM110 - runs in every turn, where a generator costs too much
-            if sidecar.active:
+    def awaits_commits(self) -> bool:
+        """Whether a sidecar or a query must hear of each commit."""
+        for sidecar in self._sidecars:  # runs in every turn, where a generator costs too much
+            if sidecar.active and not sidecar.gathers_changes:
                 return True
-        return False
+        return self.replicas.has_waiters
 
     def tick(self) -> bool:
         """Checks the sidecars, and updates `state`. Returns True if clients have been resumed, which need a turn."""

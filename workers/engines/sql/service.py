@@ -165,6 +165,8 @@ class SqlService:
         self._host.engine.protect_tables(owned + [UNDO_LOGS] * bool(owned or catalog.claims))
         self._tables = [table for table in catalog.tables if table.is_kept_in_memory]
         self._idle.keep_only([table.number for table in self._tables], self._host.loop.time())
+        # Redis commands can write a table over a prefix so fast that a tick's changes would delay queries.
+        self.sidecar.gathers_changes = all(table.is_owned for table in self._tables)
         self.sidecar.set_declarations(self._tables)
         if len(self._tables) < len(catalog.tables):  # queries on series need a process on every worker
             self.sidecar.spawn(self.sidecar.ensure_started())
@@ -282,6 +284,7 @@ class SqlService:
                 sidecar.send_changes()
             if not sidecar.unsent_changes and sidecar.is_scanned(tables, vshards):
                 return link
+        sidecar.send_changes()  # the scan may be waiting for a tick
         left = sum(map(sidecar.vshards_left_to_scan, tables))
         raise Refused(f"TRYAGAIN the table is still loading, with {left} vShards to go: try again in a moment")
 
