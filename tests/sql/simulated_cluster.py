@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import random
 import selectors
-from collections import defaultdict
+from collections import Counter, defaultdict
 from functools import partial
 
 import pyarrow as pa
@@ -88,6 +88,7 @@ class Connection:
 
     async def run_pipeline(self, commands):
         cluster = self._process.cluster
+        cluster.calls["store"] += 1
         if cluster.is_stormy and cluster.rng.random() < (0.1 if commands[0] == (b"MULTI",) else 0.01):
             cluster.start(self._deliver(commands, cluster.rng.choice([0, 0.5, 3])))
             raise ConnectionResetError
@@ -157,6 +158,7 @@ class Process:
 
     async def _call_lock_table(self, call):
         """A call arrives even if its sender has given up."""
+        self.cluster.calls["lock table"] += bool(call.operations)
         if (reply := await asyncio.shield(self.cluster.start(self._deliver(call)))) is None:
             raise Refused("TRYAGAIN")
         return reply
@@ -212,6 +214,7 @@ class Cluster:
         self.rng = random.Random(seed)
         self.store = Store()
         self.is_stormy = False
+        self.calls = Counter()
         draft = SchemaDraft([], orders_indexes=False)
         for text in schema:
             draft.create(owned_ddl.parse(text))

@@ -179,6 +179,31 @@ def test_pauses_new_leaders_and_lost_replies_lose_no_update(mix):
     assert outcomes["committed"] and outcomes["40003"], outcomes
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "INSERT INTO counters VALUES (10 + {}, 0, 0)",
+        "UPDATE counters SET n = n + 1 WHERE id = {}",
+        "DELETE FROM counters WHERE id = {}",
+    ],
+)
+@pytest.mark.parametrize("mode", [CommitMode.AT_ONCE, CommitMode.DEFERRED])
+def test_a_write_by_key_locks_once_and_reads_once(text, mode):
+    async def main():
+        workload = Workload(1)
+        session, calls = workload.session(mode), workload.cluster.calls
+        for row in ROWS[:5]:  # registers the process, and confirms all fences
+            await session.run_statement(text.format(row))
+            await asyncio.sleep(1)
+        calls.clear()
+        for row in ROWS[5:]:
+            assert (await session.run_statement(text.format(row))).written == 1
+        return {**calls}
+
+    commits = 4 if mode is CommitMode.AT_ONCE else 0
+    assert simulate(main()) == {"lock table": 4, "store": 4 + commits}
+
+
 async def nothing(*_):
     pass
 

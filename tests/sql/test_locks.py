@@ -10,13 +10,13 @@ from functools import partial
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec import Struct, msgpack
+from msgspec import Struct, msgpack, structs
 
 from nodedb_node.native.kernels import slot_of_key
 from tests.sql.simulated_cluster import simulate
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
-from workers.engines.sql.locks.leases import ANNOUNCE_LOSS, LEASE_S, LOSS_KEY, Leadership, LockReply
+from workers.engines.sql.locks.leases import ANNOUNCE_LOSS, BRIEF_S, LEASE_S, LOSS_KEY, Leadership, LockReply
 from workers.engines.sql.locks.server import LockServer
 from workers.engines.sql.locks.session_locks import UNREACHABLE, SessionLocks
 from workers.engines.sql.locks.table import Acquire, LockTable, Outcome, Strength
@@ -308,6 +308,40 @@ def test_a_released_lock_is_free_for_all_also_at_a_node_that_has_just_joined(see
         if joins_while_held:
             assert await holder.acquire({"row": UPDATE}, 0)
         await pass_on(holder, SessionLocks(network.client(2), 30))
+
+    simulate(main())
+
+
+@pytest.mark.parametrize(("hold_s", "is_granted"), [(0.5, True), (3 * BRIEF_S, False)])
+def test_a_request_that_may_not_wait_is_put_off_for_a_brief_lock_but_not_for_long(hold_s, is_granted):
+    async def main():
+        network, loop = Network(1), asyncio.get_running_loop()
+        network.is_calm = True
+        holder, other = (SessionLocks(network.client(node), 30) for node in (1, 2))
+        holder.ask_early({"row": UPDATE}, is_brief=True)
+        assert await holder.adopt_early([("row", UPDATE)], 0)
+        loop.call_later(hold_s, holder.release)
+        began_s = loop.time()
+        assert await other.are_free({"row": UPDATE}) == is_granted
+        assert loop.time() - began_s < min(hold_s, BRIEF_S) + 0.3
+        assert await holder.acquire({"row": UPDATE}, 0, waits=False)  # the probe has left nothing
+
+    simulate(main())
+
+
+def test_a_table_of_an_older_node_is_told_of_a_release_before_the_statement_ends():
+    async def main():
+        network = Network(1)
+        network.is_calm = True
+
+        async def send(call):
+            return structs.replace(await network.send(call), awaits_brief=False, wanted=[])
+
+        locks = SessionLocks(LockClient((1, 0), send), 30)
+        locks.ask_early({"row": UPDATE}, is_brief=True)
+        assert await locks.adopt_early([("row", UPDATE)], 0)
+        await locks.release_everywhere()
+        assert not network.server._leases._table._requests
 
     simulate(main())
 
