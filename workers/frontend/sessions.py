@@ -510,7 +510,8 @@ class CommandDispatcher:
         argv = [b"nd.ask", msgspec.msgpack.encode(question)]
         boot = self.host.boot
         vshards = [bounds(boot.groups, boot.workers)[worker] for worker in workers]
-        replies = await asyncio.gather(*map(self.call, workers, vshards, itertools.repeat(argv)))
+        calls = [*map(self.call, workers, vshards, itertools.repeat(argv))]
+        replies = [await calls[0]] if len(calls) == 1 else await asyncio.gather(*calls)  # a task costs two turns
         return [msgspec.msgpack.decode(resp.bulk_contents(reply), type=answer) for reply in replies]
 
     def flush(self) -> None:

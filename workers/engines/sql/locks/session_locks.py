@@ -89,6 +89,8 @@ class SessionLocks:
     # ---- the transaction's locks ----
 
     def not_yet_held(self, wanted: Wanted) -> list[tuple[str, Strength]]:
+        if not self._held:
+            return [*wanted.items()]
         return [one for one in wanted.items() if one[1] > self._held.get(one[0], 0)]
 
     async def acquire(self, wanted: Wanted, step: int, waits: bool = True) -> bool:

@@ -104,7 +104,8 @@ class LockTable:
         return {
             (holder.owner[0], holder.wanted.ticket)
             for name, strength in wanted.locks
-            for holder, held in self._holders.get(name, {}).items()
+            if name in self._holders
+            for holder, held in self._holders[name].items()
             if holder.wanted.is_brief and strength.conflicts_with(held) and holder.owner != (client, wanted.session)
         }
 
@@ -139,8 +140,12 @@ class LockTable:
         return [(one.owner[0], one.wanted.ticket) for one in moving]
 
     def _advance_request(self, request: _Request) -> None:
-        while request.taken < len(request.wanted.locks):
-            if not any(self._blocking_sessions(request)):
+        holders = self._holders
+        for name, strength in request.wanted.locks[request.taken :]:
+            if name not in holders and name not in self._queues:
+                holders[name] = {request: strength}
+                request.taken += 1
+            elif not any(self._blocking_sessions(request)):
                 self._grant_next_lock(request)
             elif request.wanted.waits:
                 self._queues.setdefault(request.next_lock[0], []).append(request)
@@ -167,8 +172,9 @@ class LockTable:
         if self._waiting.get(request.owner) is request:
             self._dequeue(request)
         for name, _ in request.wanted.locks[: request.taken]:
-            del self._holders[name][request]
-            if not self._holders[name]:
+            holders = self._holders[name]
+            del holders[request]
+            if not holders:
                 del self._holders[name]
             if name in self._queues:
                 self._changed.append(name)

@@ -139,6 +139,12 @@ class Session(SessionState):
             found = await self._queries.run_read_statement(statement, parameters, not is_locked)
             return StatementResult(f"SELECT {found.num_rows}", found)
         text, word = statement.text, statement.verb
+        if word in WRITES and (is_locked or not has_locking_clause(statement)):
+            step = await (self._writes if is_locked else self._large_writes).run_write_statement(statement, parameters)
+            count = len(step.rows) if step.count is None else step.count
+            return StatementResult(
+                f"{word}{' 0' * (word == 'INSERT')} {count}", step.result, count, warning=step.warning
+            )
         if accepted := owned_ddl.parse_without_effect(statement):
             return StatementResult(accepted[0], None, notice=accepted[1])
         _refuse_missing_features(statement)
@@ -169,12 +175,6 @@ class Session(SessionState):
             return StatementResult(f"SELECT {found.num_rows}", found)
         if word in (*WRITES, *READS) and not is_locked and has_locking_clause(statement):
             return await self._with_row_locks(statement, parameters)
-        if word in WRITES:
-            step = await (self._writes if is_locked else self._large_writes).run_write_statement(statement, parameters)
-            count = len(step.rows) if step.count is None else step.count
-            return StatementResult(
-                f"{word}{' 0' * (word == 'INSERT')} {count}", step.result, count, warning=step.warning
-            )
         if word == "LOCK" and self.dialect.postgres and await self.has_transactional_ddl():
             await lock_tables(statement, self.transaction, self.locks, self.require_table_access)
             return StatementResult("LOCK TABLE", None)

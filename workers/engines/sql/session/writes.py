@@ -165,9 +165,11 @@ class Writes:
         attempts = 0
         while True:
             waited_s, attempts = locks.waited_s, attempts + 1
+            must_roll_back = commits
             try:
                 found = await attempt()
                 if commits:
+                    must_roll_back = False  # a commit ends the transaction even if it fails
                     await self._state.transaction.commit()
                 return found
             except SqlError as error:
@@ -183,7 +185,7 @@ class Writes:
                     locks.release()
             finally:
                 locks.drop_early()
-                if commits:
+                if must_roll_back:
                     self._state.transaction.roll_back()
             if locks.waited_s == waited_s:  # back off unless the attempt gained a lock
                 await asyncio.sleep(random.uniform(0, pause_s))
