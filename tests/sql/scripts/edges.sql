@@ -42,3 +42,6 @@ ALTER TABLE edges ADD code char(2) DEFAULT 'x'::bpchar CHECK (code <> 'y '::char
 INSERT INTO edges (id, c, t, took) VALUES (3, 'q '::char(2), 'q '::char(2), '7'::interval hour) RETURNING c, t, took, code, wait
 UPDATE edges SET code = 'y'
 DROP TABLE edges
+SELECT ARRAY[[1, 2], [3, 4]] @> ARRAY[4, 1], ARRAY[[1, 2], [3, 4]] && ARRAY[[2, 9]], array_to_string(ARRAY[[1, 2], [3, NULL]], '-'), length(t::bpchar), upper('a '::bpchar) || '!', pg_size_pretty(id * 20000::bigint) FROM edges ORDER BY id
+SELECT to_json(day)::text, to_json('0044-03-15 BC'::date)::text, jsonb_build_object(timestamp '2024-02-29 10:20', 1), extract(decade FROM day), date_trunc('century', day::timestamp)::text FROM edges WHERE isfinite(day) ORDER BY id
+SELECT timestamptz '2024-03-31 12:00+00' - interval '1 month 1 day', interval '-1 month -1 day' + timestamptz '2024-03-31 12:00+00', timestamptz '2024-03-31 12:00+00' - id * interval '1 day', timestamptz '2024-03-31 12:00+00' - took, took + date '2024-03-31' FROM edges ORDER BY id

@@ -321,11 +321,7 @@ pg_relation_size(x) AS stored_bytes(x, 1, 0), (x, fork) AS stored_bytes(x, 1, 0)
 pg_table_size(x) AS stored_bytes(x, 1, 0);
 pg_indexes_size(x) AS stored_bytes(x, 0, 1);
 pg_database_size(x) AS getvariable('database_bytes')::BIGINT;
-size_in(x, bits) AS round(x::DOUBLE / pow(2, bits), 0)::BIGINT;
-pg_size_pretty(x) AS list_transform([x::BIGINT], lambda n: CASE WHEN abs(n) < 10240 THEN n || ' bytes'
-  WHEN abs(size_in(n, 10)) < 10240 THEN size_in(n, 10) || ' kB' WHEN abs(size_in(n, 20)) < 10240 THEN size_in(n, 20) ||
-  ' MB' WHEN abs(size_in(n, 30)) < 10240 THEN size_in(n, 30) || ' GB' WHEN abs(size_in(n, 40)) < 10240 THEN
-  size_in(n, 40) || ' TB' ELSE size_in(n, 50) || ' PB' END)[1];
+pg_size_pretty(x) AS pretty_size(x::BIGINT);
 is_own_role(x) AS x::VARCHAR IN ('10', getvariable('user'));
 for_role(x, answer) AS CASE WHEN is_own_role(x) THEN answer WHEN x::VARCHAR = 'public' THEN false WHEN x IS NOT NULL
   THEN error('SQLSTATE 0A000: the catalog has only the privileges of the current user') END;

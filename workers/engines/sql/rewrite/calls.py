@@ -50,6 +50,7 @@ from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
 NATIVE = "native"  # the field for the position of duckdb's own call, in a node that converts its result
 TRIMMED = "trimmed"  # the field that marks a cast to char(n), whose value lacks trailing spaces as a column's does
+IGNORES_DIMENSIONS = ("&&", "@>", "<@", "array_to_string")  # these see only the elements of an array of arrays
 SEES_PADDING = re.compile(r"!?~~.*|regexp_like|similar_to|octet_length|concat.*|format|to_jsonb?|jsonb?_build_.*")
 
 
@@ -151,10 +152,22 @@ class CallRewriter:
             node = cast_to(value, SqlType(kind.base, kind.modifiers, own.bounds))
         if (kind := self._type_of(node)).family is Family.NUMERIC and own == UNTYPED:
             return node  # the cast may round a string of any length
+        if name in ("text", "varchar") and element is target:
+            value = self._without_padding(value)
         node = node | {"child": value if node["try_cast"] else self._before_cast(value, kind)}
         if name == "varchar" and element is target and target["children"]:
             return function_call_node("left", node, target["children"][0]) | {BOUND: kind}
         return node
+
+    def _without_padding(self, value: Node) -> Node:
+        """A bpchar loses its trailing spaces when it becomes a text. A stored expression may rely on them."""
+        if self.is_stored or self._type_of(value) != BPCHAR:
+            return value
+        return fill_template("rtrim(x, ' ')", x=dict(value)) | {BOUND: TEXT}
+
+    def _flatten(self, array: Node) -> None:
+        while (kind := self._type_of(array)).dimensions > 1:
+            replace_node(array, function_call_node("flatten", dict(array)) | {BOUND: kind.element})
 
     def _cast_to_inet(self, value: Node, kind: SqlType) -> Node:
         """duckdb holds an address as its canonical text."""
@@ -166,6 +179,8 @@ class CallRewriter:
     def rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
         if name == "row" or SEES_PADDING.fullmatch(name):
             self.restore_spaces(arguments, pads=name != "row")
+        for array in arguments if name in IGNORES_DIMENSIONS and not self.is_stored else ():
+            self._flatten(array)
         kinds, found = tuple(map(self._type_of, arguments)), None
         known = next((kind for kind in kinds if kind != UNTYPED), UNTYPED)
         # Beside an operator, a string is first tried as the other operand's type. Clients subtract intervals, though.
@@ -177,6 +192,8 @@ class CallRewriter:
         signature, families = found
         flags = [one for one, family in zip(arguments, families, strict=True) if family == "flags"]
         for one, family in zip(arguments, families, strict=True):
+            if family in ("text", "printed") and not SEES_PADDING.fullmatch(name):
+                replace_node(one, dict(self._without_padding(one)))
             if family in PATTERNS:
                 replace_node(one, text_operation_node(family, dict(one), *flags * (family == "regex")))
             elif family not in ("any", "same", "flags"):

@@ -35,7 +35,7 @@ from workers.engines.sql.values.zones import zone_in_expression
 
 MACROS = r"""CREATE MACRO btrim(x) AS trim(x, ' '), (x, characters) AS trim(x, characters);
 CREATE MACRO initcap(x) AS array_to_string(list_transform(regexp_extract_all(x, '[\pL\pN]+|[^\pL\pN]+'),
-  lambda word: upper(word[1]) || lower(word[2:])), '');
+  lambda word: replace(upper(word[1]), 'ẞ', word[1]) || lower(word[2:])), '');
 CREATE MACRO array_remove(x, removed) AS list_filter(x, lambda one: one IS DISTINCT FROM removed);
 CREATE MACRO div(x, y) AS CAST((x - x % y) // y AS DECIMAL(38, 0));
 CREATE MACRO regexp_like(x, pattern) AS regexp_matches(x, pattern), (x, pattern, flags) AS
@@ -54,6 +54,11 @@ CREATE MACRO field_text(x) AS CASE WHEN regexp_matches(x, '^$|[\s\v,()"\\]')
   THEN '"' || regexp_replace(x, '["\\]', '\0\0', 'g') || '"' ELSE coalesce(x, '') END;
 CREATE MACRO is_ascii(x) AS strlen(x) = length(x);
 CREATE MACRO any_true(x) AS CASE WHEN list_contains(x, true) THEN true WHEN list_count(x) = len(x) THEN false END;
+CREATE MACRO size_in(x, bits) AS round(x::DOUBLE / pow(2, bits), 0)::BIGINT;
+CREATE MACRO pretty_size(x) AS list_transform([x], lambda n: CASE WHEN abs(n::DOUBLE) < 10240 THEN n || ' bytes'
+  WHEN abs(size_in(n, 10)) < 10240 THEN size_in(n, 10) || ' kB' WHEN abs(size_in(n, 20)) < 10240 THEN size_in(n, 20) ||
+  ' MB' WHEN abs(size_in(n, 30)) < 10240 THEN size_in(n, 30) || ' GB' WHEN abs(size_in(n, 40)) < 10240 THEN
+  size_in(n, 40) || ' TB' ELSE size_in(n, 50) || ' PB' END)[1];
 CREATE MACRO every(x) AS bool_and(x);
 CREATE MACRO date_bin(width, x, origin) AS time_bucket(to_seconds(epoch(width::INTERVAL)), x, origin);
 CREATE MACRO make_interval(years := 0, months := 0, weeks := 0, days := 0, hours := 0, mins := 0, secs := 0) AS

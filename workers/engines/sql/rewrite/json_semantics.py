@@ -38,10 +38,12 @@ SETS = {  # functions that return rows: the name, operation and type of each col
     "each_text": [("key", "keys", TEXT), ("value", "members as text", TEXT)],
 }
 FLOAT = "CASE WHEN isfinite(x) THEN float8_text(x::VARCHAR::DOUBLE) ELSE to_json(float8_text(x))::VARCHAR END"
-TIME = r"to_json(regexp_replace(regexp_replace(x::VARCHAR, ' ', 'T'), '[+-]\d\d$', '\0:00'))"
+ISO_TIME = r"""regexp_replace(regexp_replace(regexp_replace(x::VARCHAR, ' ', 'T'), '[+-]\d\d$', '\0:00'),
+    '\(BC\) (.*)', '\1 BC')"""
+TIME = f"to_json({ISO_TIME})"
 TRIMMED = "rtrim(rtrim(x::VARCHAR, '0'), '.')"
 AS_JSON = {Family.NUMERIC: "x", Family.FLOAT: FLOAT, Family.INTERVAL: "to_json(interval_text(x))"}
-AS_JSON |= {Family.BYTEA: r"to_json('\x' || lower(hex(x)))"}
+AS_JSON |= {Family.BYTEA: r"to_json('\x' || lower(hex(x)))", Family.DATE: "to_json(replace(x::VARCHAR, '(BC)', 'BC'))"}
 KEY = "CASE WHEN x IS NULL THEN error('SQLSTATE 22004: a key cannot be null') ELSE to_json(x::VARCHAR)::VARCHAR END"
 
 

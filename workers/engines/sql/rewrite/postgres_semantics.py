@@ -127,12 +127,14 @@ class Rewriter:
         self._has_volatile_calls = False
 
     def bind_statement(self, query: Node) -> Columns:
-        """Binds the outermost query. Its client gets rows as their text."""
+        """Binds the outermost query. Its client gets rows and bit strings as their text."""
         self._root = query
         kinds = [kind for _, kind in self.bind_query(query, Scope({}))]
         pad_in_query(query)
         families = [
-            ("texts" if one.dimensions else "printed") if SqlType(one.base).family is Family.ROW else ""
+            ("texts" if one.dimensions else "printed")
+            if SqlType(one.base).family is Family.ROW or one.base == "BIT"
+            else ""
             for one in kinds
         ]
         _cast_columns(query, families, self.calls.convert)

@@ -31,9 +31,9 @@ from workers.engines.sql.rewrite.functions import (
     text_operation_node,
     to_number_template,
 )
-from workers.engines.sql.rewrite.json_semantics import JsonBuilder, to_json
+from workers.engines.sql.rewrite.json_semantics import ISO_TIME, JsonBuilder, to_json
 from workers.engines.sql.rewrite.literals import ABBREVIATED, BEFORE_CHRIST, ERA_AFTER_DATE, MISREAD
-from workers.engines.sql.rewrite.sql_type import DOUBLE, REAL, Family
+from workers.engines.sql.rewrite.sql_type import DOUBLE, REAL, TEXT, Family
 from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
 
@@ -45,6 +45,12 @@ ROW_TEXT = "CASE WHEN x IS NOT NULL THEN '(' || array_to_string([field_text(one)
 FRACTIONS = dict.fromkeys(("s", "sec", "secs", "second", "seconds"), "0.000001")  # of a microsecond
 FRACTIONS |= dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), "0.001")
 UNBOUNDED_FIELD = re.compile(r"epoch|julian|(iso)?years?|y|yrs?|dec.*|cent.*|millenn.*")  # infinite for infinite times
+# The long units of date_trunc: their years, and the year in which one of them begins.
+PERIODS = dict.fromkeys(("dec", "decs", "decade", "decades"), (10, 0))
+PERIODS |= dict.fromkeys(("c", "cent", "century", "centuries"), (100, 1))
+PERIODS |= dict.fromkeys(("mil", "mils", "millennium", "millenniums", "millennia", "millenium"), (1000, 1))
+INFINITE_AGE = "SQLSTATE 22008: age of an infinite time is not supported"
+EARLY_YEAR = "SQLSTATE 0A000: to_char of a year before Christ is not supported: use extract"
 INFINITE_FIELD = "SQLSTATE 0A000: extract from an infinite time is not supported: use date_part"
 # A pattern with more classes of Unicode is narrowed, although each row that is not ASCII then compiles its own.
 UNICODE_CLASSES_MAX = 4
@@ -217,8 +223,11 @@ def _extract(call: Call) -> str:
     is_moment = call.kinds[1].family in (Family.DATE, Family.TIMESTAMP, Family.TIMESTAMPTZ)
     is_unbounded = is_moment and call.text(0) is not None and UNBOUNDED_FIELD.fullmatch(part)
     value = "date_part(x, y)"
+    local_time = "y::TIMESTAMP" if call.kinds[1].family is Family.TIMESTAMPTZ else "y"  # with a zone, years lack a sign
     if is_unbounded and part.startswith(("y", "isoy")):  # there is no year 0
-        value = f"({value} - ({value} < 1)::INTEGER)"
+        value = f"(date_part(x, {local_time}) - (date_part(x, {local_time}) < 1)::INTEGER)"
+    elif is_unbounded and part.startswith("dec"):
+        value = f"floor(year({local_time})::DOUBLE / 10)::BIGINT"
     if call.name != "extract":
         return f"CASE WHEN isinf(y) THEN y::VARCHAR::DOUBLE ELSE {value} END" if is_unbounded else "native::DOUBLE"
     if is_unbounded and not call.rewriter.is_stored:
@@ -228,17 +237,45 @@ def _extract(call: Call) -> str:
 
 
 def _date_trunc(call: Call) -> str:
-    """A century begins with its year 1."""
+    """A century begins with its year 1, and duckdb would round the years before Christ up."""
     value = "timezone(z, y)" if call.arguments[2:] else "y"
-    if (call.text(0) or "").lower().startswith(("cent", "millen")):
-        value = f"date_trunc(x, {value} - INTERVAL '1 year') + INTERVAL '1 year'"
+    if period := PERIODS.get((call.text(0) or "").lower()):
+        length, first = period
+        year = f"floor((year({value}::TIMESTAMP) - {first})::DOUBLE / {length})::BIGINT * {length} + {first}"
+        value = f"CASE WHEN isinf(y) THEN {value}::TIMESTAMP ELSE make_date({year}, 1, 1)::TIMESTAMP END"
     else:
         value = f"date_trunc(x, {value})"
     return f"timezone(z, {value})" if call.arguments[2:] else value
 
 
+def _has_one_field(interval: str) -> bool:
+    return sum(int(digits) > 0 for digits in re.findall(r"\d+", interval)) < 2
+
+
+def _add_interval(call: Call) -> Node | str:
+    """PostgreSQL adds months, days and then the time. In a zone, duckdb reverses that order when it goes back."""
+    place = int(call.kinds[0].family is not Family.INTERVAL)
+    if call.rewriter.is_stored or inspect_constant(call.arguments[place], _has_one_field):
+        return call.node
+    time, interval = "xy" if place else "yx"
+    months = f"to_months(12 * year({interval}) + month({interval}))"
+    days = f"to_days(day({interval}))"
+    parts = f" {call.name} ".join([time, months, days, f"({interval} - {months} - {days})"])
+    has_one_field = f"{months} = INTERVAL 0 DAY AND (day({interval}) = 0 OR {days} = {interval})"
+    return f"CASE WHEN {has_one_field} THEN native ELSE {parts} END"
+
+
+def _age(call: Call) -> Node | str:
+    is_infinite = " OR ".join(f"isinf({name})" for name in ARGUMENT_NAMES[: len(call.arguments)])
+    checked = f"CASE WHEN {is_infinite} THEN error('{INFINITE_AGE}') ELSE native END"
+    return call.node if call.rewriter.is_stored else checked
+
+
 def _to_char(call: Call) -> Node:
     """Each field that strftime lacks is a part of its own."""
+    if not call.rewriter.is_stored and "yy" in (call.text(1) or "yy").lower():
+        checked = expand(f"CASE WHEN era(x) = 0 THEN error('{EARLY_YEAR}') ELSE x END", call.arguments[:1])
+        call = call._replace(arguments=[checked, call.arguments[1]])
     if not (pattern := call.text(1)):
         time, fields = call.arguments
         return expand(
@@ -278,8 +315,11 @@ def _array_length(call: Call) -> Node | str:
 
 
 def _build_json(call: Call) -> Node:
-    for key in call.arguments[::2] if call.name.endswith("build_object") else ():
-        replace_node(key, call.rewriter.convert(dict(key), "printed"))
+    for key, kind in zip(call.arguments[::2], call.kinds[::2], strict=True) if "object" in call.name else ():
+        if kind.is_timestamp:
+            replace_node(key, fill_template(ISO_TIME, x=dict(key)) | {BOUND: TEXT})
+        else:
+            replace_node(key, call.rewriter.convert(dict(key), "printed"))
     return JsonBuilder(call.rewriter.binder).build(call.node, call.name, call.arguments)
 
 
@@ -293,6 +333,8 @@ def _json_object(call: Call) -> Node:
 
 
 RULES: dict[str, Callable[[Call], Node | str]] = {
+    "add_interval": _add_interval,
+    "age": _age,
     "arithmetic": _exact_arithmetic,
     "array_length": _array_length,
     "array_text": _array_text,

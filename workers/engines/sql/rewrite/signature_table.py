@@ -12,7 +12,8 @@ Without an implementation, duckdb's own is right. Otherwise it is one of these:
     @refused advice
     @name                       a rule of rules.py
 
-tests/sql/test_signatures.py compares each line with PostgreSQL. A call that fits no line has duckdb's meaning.
+tests/sql/test_signatures.py compares each line with PostgreSQL. A call that fits no line has duckdb's meaning, so
+tests/sql/test_shared_catalog.py compares all that both catalogs have.
 """
 
 SIGNATURES = r"""
@@ -24,7 +25,7 @@ SIGNATURES = r"""
 ::text(row) text = @row_text
 ::text(array) text = @array_text
 ::text ::jsonb(jsonb) = @jsonb_text
-::text(date|timestamp|timestamptz) text = CASE WHEN year(x) < 1 THEN replace(x::VARCHAR, ' (BC)', '') || ' BC'
+::text(date|timestamp|timestamptz) text = CASE WHEN era(x) = 0 THEN replace(x::VARCHAR, ' (BC)', '') || ' BC'
     ELSE x::VARCHAR END
 ::text(int|numeric|bool|time|uuid|text)
 ::jsonb(text|json) = @python jsonb
@@ -71,6 +72,7 @@ round trunc(numeric, int4) = @arithmetic
 to_hex(int4) text = lower(right(hex(x), 8))
 to_hex(int) text = lower(hex(x))
 to_number(text, text) = @to_number
+pg_size_pretty(int|numeric) text = pretty_size(x)
 greatest least(same...)
 
 ||(text, text) text
@@ -145,7 +147,10 @@ length(bytea, text) int4 = length(decode(if_utf8(x, y)))
 get_bit set_bit bit_count(bytea, int?...) = @refused use encode
 
 + -(date, int4) date
-+ -(date|timestamp|timestamptz|time|interval, interval)
++ -(date|timestamp|time|interval, interval)
++ -(timestamptz, interval) = @add_interval
++(interval, date|timestamp|time)
++(interval, timestamptz) = @add_interval
 -(date, date) int4 = CASE WHEN isinf(x) OR isinf(y) THEN error('SQLSTATE 22008: cannot subtract infinite dates')
     ELSE native END
 -(timestamp, timestamp) interval
@@ -156,13 +161,17 @@ get_bit set_bit bit_count(bytea, int?...) = @refused use encode
     THEN to_days(trunc(day(x) / y::DOUBLE)::INTEGER) + to_microseconds(
     (epoch_us(x - to_days(day(x))) / y::DOUBLE + (day(x) / y::DOUBLE % 1 * 86400000000)::BIGINT)::BIGINT)
     ELSE divide_interval(x, y) END
-age(timestamp, timestamp) interval
+age(timestamp, timestamp) interval = @age
+age(timestamptz, timestamptz) interval = @age
+age(timestamptz|timestamp) interval = @age
 extract date_part(text, timestamptz|timestamp|date|time|interval) = @extract
 date_trunc(text, timestamptz) timestamptz = @date_trunc
 date_trunc(text, timestamp) timestamp = @date_trunc
 date_trunc(text, timestamptz, zone) timestamptz = @date_trunc
-date_bin(interval, timestamp, timestamp) timestamp
-date_bin(interval, timestamptz, timestamptz) = timezone('UTC', date_bin(x, timezone('UTC', y), timezone('UTC', z)))
+date_bin(interval, timestamp, timestamp) timestamp = CASE WHEN isinf(y) AND x IS NOT NULL AND isinf(z) THEN y
+    ELSE native END
+date_bin(interval, timestamptz, timestamptz) = CASE WHEN isinf(y) AND x IS NOT NULL AND isinf(z) THEN y
+    ELSE timezone('UTC', date_bin(x, timezone('UTC', y), timezone('UTC', z))) END
 timezone(zone, timestamptz|timestamp)
 isfinite(date|timestamp|timestamptz) bool
 make_date(int4, int4, int4) date = make_date(at_least(x, 1), y, z)
@@ -221,7 +230,7 @@ json_array_length jsonb_array_length(json) int4 = CASE WHEN starts_with(x::VARCH
 json_strip_nulls jsonb_strip_nulls(json) jsonb = @json strip_nulls
 json_extract_path jsonb_extract_path json_extract_path_text jsonb_extract_path_text(json, printed...) = @path
 to_json to_jsonb row_to_json array_to_json json_agg jsonb_agg(any) = @build_json
-json_object_agg jsonb_object_agg(printed, any) = @build_json
+json_object_agg jsonb_object_agg(any, any) = @build_json
 json_build_array jsonb_build_array json_build_object jsonb_build_object(any?...) = @build_json
 json_object(texts) = @refused use json_build_object
 json_object(any, any) = @json_object
