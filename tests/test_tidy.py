@@ -328,6 +328,12 @@ def test_a_layer_declares_what_it_defines() -> None:
     assert not bad, "declare it in a header of the layer that defines it"
 
 
+def test_wrapping_numbers_are_compared_in_one_way() -> None:
+    """By serial_distance of csrc/base/serial.h, or by the helpers for the numbers of replies and forwarded commands."""
+    files = (path for path in (ROOT / "csrc").rglob("*.[ch]") if re.search(r"\(int32_t\)\([^;]* - ", path.read_text()))
+    assert {path.name for path in files} <= {"serial.h", "pipeline_impl.h", "forward_replies.c"}
+
+
 def test_a_header_begins_with_its_name_and_what_it_is() -> None:
     headers = sorted((ROOT / "csrc").rglob("*.h"))
     assert [place(path) for path in headers if not path.read_text().startswith(f"/* {path.name}")] == []

@@ -11,6 +11,8 @@
  */
 #include "channels/tracking.h"
 
+#include "base/serial.h"
+
 #include <string.h>
 
 #include "base/database.h"
@@ -300,7 +302,8 @@ static void send_invalidations(nd_engine *e, conn *c, const invalidations *x)
 /* Whether all replies that must precede the invalidations are in the output. */
 static bool invalidations_are_due(const conn *c, const invalidations *x)
 {
-    return !has_no_invalidations(x) && (int32_t)(c->head - x->place) >= 0 && c->python == PY_NONE;
+    /* Invalidations are sent as soon as the head has reached their place, so the two are close. */
+    return !has_no_invalidations(x) && serial_distance(c->head, x->place) >= 0 && c->python == PY_NONE;
 }
 
 bool tracking_delays_output(nd_engine *e, conn *c)

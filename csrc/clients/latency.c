@@ -1,6 +1,8 @@
 /* latency.c: see latency.h. */
 #include "clients/latency.h"
 
+#include "base/serial.h"
+
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 
@@ -64,7 +66,8 @@ void latency_on_flush(nd_engine *e, conn *c, uint64_t now_us)
     conn_timing *t = &c->timing;
     const bool is_unread = c->full && c->watch_out;
     t->is_voluntary |= is_unread;
-    if (t->earlier.arrived_us && (int32_t)(c->head - t->earlier.tail) >= 0) {
+    /* `earlier` is cleared as soon as the head has reached it, so the two are close. */
+    if (t->earlier.arrived_us && serial_distance(c->head, t->earlier.tail) >= 0) {
         count_commands(e, c, t->earlier.commands, t->earlier.arrived_us, now_us);
         t->earlier.arrived_us = 0;
     }

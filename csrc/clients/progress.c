@@ -1,6 +1,7 @@
 /* progress.c: see progress.h. */
 #include "clients/progress.h"
 
+#include "base/serial.h"
 #include "clients/admission.h"
 #include "clients/window.h"
 
@@ -9,7 +10,7 @@
 bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms)
 {
     const uint64_t now_ms = progress_now_ms(e);
-    const int64_t waited_ms = (int32_t)((uint32_t)now_ms - *start_ms);
+    const int64_t waited_ms = serial_distance((uint32_t)now_ms, *start_ms); /* at most a deadline ago */
     const nd_timeouts *timeouts = &e->waits.timeouts;
     if (waited_ms < timeouts->notice_ms && waited_ms < NOTICE_INTERVAL_MS_MAX)
         return false;

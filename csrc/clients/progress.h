@@ -8,6 +8,7 @@
  */
 #ifndef ND_PROGRESS_H
 #define ND_PROGRESS_H
+#include "base/serial.h"
 #include "clients/conn.h"
 
 /* Long enough for any single computation. The sender ends it with PROGRESS_MADE if the command stops progressing. */
@@ -29,9 +30,10 @@ static inline uint64_t progress_start_ms(const nd_engine *e, uint8_t notice)
 {
     return e->now_us / 1000 + (notice == PROGRESS_SLOW ? PROGRESS_GRACE_MS : 0);
 }
+/* A wait ends at its deadline, long before the clock has gone half way round. */
 static inline bool timeout_has_elapsed(uint32_t start_ms, uint32_t now_ms, uint32_t ms)
 {
-    return (int32_t)(now_ms - start_ms) >= (int32_t)ms;
+    return serial_distance(now_ms, start_ms) >= (int32_t)ms;
 }
 static inline uint64_t progress_now_ms(const nd_engine *e) { return e->now_us / 1000; }
 /* Restarts a wait that began at *start_ms, in a queue that last moved at moved_ms, if a notice is due. Returns true if

@@ -8,6 +8,8 @@
 
 #include "load/load_impl.h"
 
+#include "base/serial.h"
+
 #define EVENTS 256
 #define IDLE_NS (50 * NS_PER_MS) /* longest sleep, since another process may stop the phase */
 #define SUB_BITS 7               /* 128 buckets per power of two, for an error of at most 0.4 % */
@@ -258,7 +260,7 @@ static void count_unfinished(nd_load *l, uint64_t now)
         bool outstanding = w->head != w->tail;
         for (; w->head != w->tail; w->head++) {
             const request *r = &w->ring[w->head & l->ring_mask];
-            bool sent = (int32_t)(w->sent - w->head) > 0;
+            bool sent = serial_distance(w->sent, w->head) > 0; /* both lie in the ring */
             *(sent ? &l->result->counts[r->op].lost : &l->result->counts[r->op].unsent) += 1;
             *(sent ? &l->slice->counts.lost : &l->slice->counts.unsent) += 1;
             if (l->phase->ops[r->op].flags & ND_LOAD_WRITES)

@@ -2,6 +2,8 @@
 #include "engine/disturb.h"
 #include "turn/turn.h"
 
+#include "base/serial.h"
+
 #include <errno.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -161,6 +163,7 @@ static void alloc_components(nd_engine *e)
     e->locks = alloc_zeroed(1, sizeof *e->locks);
     e->questions = alloc_zeroed(1, sizeof *e->questions);
     e->coordinator = alloc_zeroed(1, sizeof *e->coordinator);
+    e->coordinator->last_id = e->coordinator->last_transfer = CONN_CALL - SERIAL_STEPS_LEFT;
     e->follower_reads = alloc_zeroed(1, sizeof *e->follower_reads);
     e->script = alloc_zeroed(1, sizeof *e->script);
     e->pubsub = alloc_zeroed(1, sizeof *e->pubsub);
@@ -171,6 +174,7 @@ static void alloc_components(nd_engine *e)
     e->evictor = alloc_zeroed(1, sizeof *e->evictor);
     e->tracking->peers = alloc_zeroed(e->cfg.workers, sizeof *e->tracking->peers);
     e->blocking = alloc_zeroed(1, sizeof *e->blocking);
+    e->blocking->requests = UINT32_MAX - SERIAL_STEPS_LEFT;
     e->blocking->peers = alloc_zeroed(e->cfg.workers, sizeof *e->blocking->peers);
     e->clients = alloc_zeroed(1, sizeof *e->clients);
     e->costs = alloc_zeroed(1, sizeof *e->costs);

@@ -7,6 +7,8 @@
  */
 #include "waiting/wait_queue.h"
 
+#include "base/serial.h"
+
 #include <errno.h>
 
 #include "base/clock.h"
@@ -171,7 +173,8 @@ static void wake_waiters(nd_engine *e, line *l, uint32_t request, uint64_t n, bo
     bool holds = false;
     uint64_t place = 0;
     for (waiter *w = l->first; w; w = w->next, place++) {
-        if (w->asked && request && (int32_t)(request - w->asked) >= 0) {
+        /* An unanswered request is repeated within seconds, so both numbers are recent. */
+        if (w->asked && request && serial_distance(request, w->asked) >= 0) {
             notify_waiter(e, l, w, all_try || polls_on_joining_queue(l) || place < n);
         } else if (!w->asked && !w->woken && place < n) {
             holds |= competes && ahead && ahead->src != w->src;
