@@ -58,6 +58,7 @@ RESET_ANSWERS_MIN = 43  # a stateless reset must be shorter than the packet that
 STREAM_WINDOW = 12 * MIB
 CONNECTION_WINDOW = 24 * MIB
 ENDED = tuple(END_STATES)
+PACKETS_PER_KEY = 1 << 22  # half of what RFC 9001 allows AES-GCM
 
 
 class LaneConnection(QuicConnection):
@@ -74,6 +75,7 @@ class LaneConnection(QuicConnection):
         super().__init__(configuration=configuration, original_destination_connection_id=original_destination)
         self._reset_token = reset_token
         self._demand = demand
+        self._keys_since = 0  # the packet number at the last update of the keys
         self._waiting_since_s: dict[tuple[int, int], float] = {}  # by stream and first unacknowledged offset
         self._local_max_streams_bidi = Limit(QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", 0)
         self._local_max_streams_uni = Limit(QuicFrameType.MAX_STREAMS_UNI, "max_streams_uni", STREAMS)
@@ -84,6 +86,12 @@ class LaneConnection(QuicConnection):
     def ended(self) -> bool:
         """Whether the connection is closing or closed, so that nothing more is sent."""
         return self._state in ENDED
+
+    def update_keys_if_due(self) -> None:
+        """aioquic follows the peer's updates, but starts none itself."""
+        if self._packet_number - self._keys_since >= PACKETS_PER_KEY:
+            self._keys_since = self._packet_number
+            self.request_key_update()
 
     @property
     def can_close(self) -> bool:
@@ -384,6 +392,7 @@ class PyQuic:
         """Sends the pending datagrams in batches of one size and address. A batch's last datagram may be shorter."""
         if conn.quic.ended:
             return
+        conn.quic.update_keys_if_due()
         datagrams = conn.quic.datagrams_to_send(now)
         conn.datagrams_out += len(datagrams)
         first = 0

@@ -14,6 +14,7 @@ import pytest
 from nodedb_node.ids import ClusterId, NodeId
 from nodedb_node.metadata.limits import PIN_OVERLAP_S
 from nodedb_node.rpc.frame import Kind
+from nodedb_node.transport import pyquic
 from nodedb_node.transport.credentials.authority import SigningKey
 from nodedb_node.transport.credentials.files import CredentialFiles
 from nodedb_node.transport.credentials.live import LiveCredentials
@@ -243,6 +244,18 @@ def test_certificates_are_replaced_under_load(stage: QuicStage) -> None:
                 assert player.endpoint.reverify_peers() == 0
     stage.run(lambda: len(ends) == 200)
     assert ends == [Answer(b"%d" % i) for i in range(200)]
+
+
+@pytest.mark.parametrize("stage", ["aioquic", "ngtcp2 and aioquic"], indirect=True)
+def test_aioquic_replaces_its_keys_before_they_wear_out(stage: QuicStage, monkeypatch: pytest.MonkeyPatch) -> None:
+    updates, update = [], pyquic.LaneConnection.request_key_update
+    monkeypatch.setattr(pyquic, "PACKETS_PER_KEY", 40)
+    monkeypatch.setattr(pyquic.LaneConnection, "request_key_update", lambda self: updates.append(update(self)))
+    way = Way(stage)
+    while len(updates) < 4:
+        way.calls(1)
+    way.calls(1)
+    assert [type(event) for event in way.alice.handlers.events] == [PeerUp]
 
 
 def certificate_shown(player: QuicPlayer) -> list[int]:
