@@ -11,6 +11,7 @@ from contextlib import suppress
 import msgspec
 
 from nodedb_node import log
+from nodedb_node.host import heap
 from nodedb_node.host.aside import CoreChooser, run_queue_wait_ns
 from nodedb_node.host.boot import BootParams, decode
 from nodedb_node.host.datadir import read_member_list
@@ -36,6 +37,7 @@ def init_process(argv: list[str], name: str = "") -> BootParams:
     name = name or process_name(Process(boot.process))
     pin.set_process_name(f"nodedb-{name}")
     log.setup(name, boot.config.log.level, boot.config.log.format)
+    heap.report_on_signal()
     for fd in inherited_fds(boot):
         os.set_inheritable(fd, False)
     _pin_process_to_cores(boot)

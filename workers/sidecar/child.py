@@ -14,6 +14,7 @@ import uvloop
 
 from nodedb_node import log
 from nodedb_node.errors import ExitCode
+from nodedb_node.host import heap
 from nodedb_node.imports import without_garbage_collection
 from nodedb_node.native import pin
 from nodedb_node.native.kernels import set_key_family_table
@@ -27,6 +28,7 @@ def run(module: str) -> int:
     fd, parent, rest = int(sys.argv[1]), int(sys.argv[2]), bytes.fromhex(sys.argv[3])
     begin = msgspec.msgpack.decode(rest, type=Begin)
     log.setup(begin.name, begin.log_level, begin.log_format)
+    heap.report_on_signal()
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # numpy would start a thread for each core, in each process
     try:
         with without_garbage_collection():

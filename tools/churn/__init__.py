@@ -1,0 +1,1 @@
+"""The test of churn: under steady use, nothing in a node grows. See __main__.py."""
