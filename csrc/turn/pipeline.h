@@ -16,7 +16,7 @@
  *   them.
  * - PUBLISH waits for everything before it.
  * - A write with the flag ORDERED waits for the earlier writes, unless they are all the same command or all in its slot.
- *   Under strict order, every write waits for the earlier ones.
+ *   Under strict order, every write waits for the earlier ones, unless they are all in its slot.
  *
  * Other plain commands may pass that queue's plain commands in other slots. So a pipeline that alternates HSET and SADD
  * takes two rounds and no locks: first all HSETs, then all SADDs.
@@ -63,8 +63,8 @@ static inline void pending_writes_add(pending_writes *pending, bool is_first, co
 static inline bool must_wait_for_pending_writes(const nd_engine *e, const pending_writes *pending, const nd_cmdrow *row,
                                                 uint32_t key_slot)
 {
-    return e->cfg.strict_order ||
-           ((row->flags & ND_CMD_ORDERED) && pending->row != row && pending->key_slot != key_slot);
+    return pending->key_slot != key_slot &&
+           (e->cfg.strict_order || ((row->flags & ND_CMD_ORDERED) && pending->row != row));
 }
 
 typedef struct plain_command {
