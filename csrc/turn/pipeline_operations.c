@@ -5,7 +5,7 @@
 #include "engine/entry.h"
 #include "turn/pipeline_impl.h"
 
-static const char INTERRUPTED[] = "TRYAGAIN an earlier command of this pipeline has failed; send it again";
+static const char INTERRUPTED[] = "TRYAGAIN an earlier write of this pipeline has failed; send it again";
 
 /* ---- storing ---- */
 
