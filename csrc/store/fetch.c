@@ -65,7 +65,7 @@ typedef struct nd_fetcher {
     pthread_mutex_t lock; /* guards the next four fields */
     pthread_cond_t wake;
     queue waiting, done;
-    uint64_t draws; /* counter that seeds the simulated delays */
+    uint64_t draws; /* counts the jobs begun, and seeds the simulated delays */
     _Atomic bool stop;
 
     /* The remaining fields belong to the loop thread. */
@@ -291,6 +291,17 @@ int nd_store_fetch_fd(const nd_store *s) { return s->fetcher ? s->fetcher->event
 void nd_store_fetch_stats(const nd_store *s, nd_fetch_stats *out)
 {
     *out = s->fetcher ? s->fetcher->stats : (nd_fetch_stats){0};
+}
+
+uint64_t nd_store_fetches_begun(const nd_store *s)
+{
+    nd_fetcher *f = s->fetcher;
+    if (!f)
+        return 0;
+    pthread_mutex_lock(&f->lock);
+    const uint64_t begun = f->draws;
+    pthread_mutex_unlock(&f->lock);
+    return begun;
 }
 
 /* ---- where rows are ---- */

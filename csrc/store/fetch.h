@@ -67,6 +67,8 @@ bool nd_store_fetch_deferred_reads(nd_store *s, void *owner);
 /* Loads the rows of finished requests into memory, at most *rows_left, which it lowers. Returns the owner of a request
  * that is complete now, or NULL if there is none for the moment. */
 void *nd_store_next_completed_fetch(nd_store *s, uint32_t *rows_left);
+/* Counts the rows and ranges that the threads have begun to read. It stands still while the disk hangs. */
+uint64_t nd_store_fetches_begun(const nd_store *s);
 /* Detaches all requests from their owners. */
 void nd_store_detach_fetch_requests(nd_store *s);
 

@@ -66,6 +66,10 @@ void parking_free(nd_engine *e)
 
 void parking_tick(nd_engine *e)
 {
+    const uint64_t fetches_begun = nd_store_fetches_begun(e->store);
+    if (fetches_begun != e->parking->fetches_begun) /* one request may need more rows than a deadline allows */
+        e->parking->moved_ms = progress_now_ms(e);
+    e->parking->fetches_begun = fetches_begun;
     e->probes = nd_store_has_cold_rows(e->store);
     for (parked *k = e->parking->first; k; k = k->next)
         if (k->command && !k->own)

@@ -35,12 +35,13 @@ typedef struct parked_set { /* the vShards and groups on which queued commands b
 
 typedef struct parking { /* one per worker */
     prober prober;
-    parked *first, *last; /* waiting internal calls and commands from other nodes, oldest first */
-    parked_set held;      /* the vShards and groups on which new commands must wait behind this queue */
-    uint32_t own;         /* number of queued background writes, such as expiry (parking_submit_background) */
-    uint32_t frees;       /* number of queued background writes that free the pages of deleted collections */
-    parked *others;       /* the clients and log entries that wait for rows from disk */
-    uint64_t moved_ms;    /* when a fetch last finished */
+    parked *first, *last;   /* waiting internal calls and commands from other nodes, oldest first */
+    parked_set held;        /* the vShards and groups on which new commands must wait behind this queue */
+    uint32_t own;           /* number of queued background writes, such as expiry (parking_submit_background) */
+    uint32_t frees;         /* number of queued background writes that free the pages of deleted collections */
+    parked *others;         /* the clients and log entries that wait for rows from disk */
+    uint64_t moved_ms;      /* when the fetches last made progress */
+    uint64_t fetches_begun; /* at the last tick */
     apply_pace pace;
 } parking;
 
