@@ -14,7 +14,7 @@ class Mutation(NamedTuple):
 
 
 STORE, PAGES, MULTIKEY = "csrc/store/store.c", "csrc/store/store_pages.c", "csrc/groups/scripts/multikey.c"
-ON_ROWS, TXN = "csrc/groups/scripts/on_rows.c", "csrc/groups/local/txn.c"
+ON_ROWS = "csrc/groups/scripts/on_rows.c"
 
 LEND_TO_FIRST_VSHARD = """        for (uint32_t i = 0; i < keys.n; i++) {
             const uint32_t home = nd_vshard_of_key(&argv[nd_cmdrow_nth_key_index(row, argv, argc, 0)]);
@@ -67,10 +67,6 @@ MUTATIONS = {
                 "legacy_16bit_offset(w, at, to - from) : at % 65536;",
             ),
         ),
-    ),
-    "scripts-overtake": Mutation(
-        "while a script waits for a lock, later scripts of its pipeline run",
-        ((TXN, "const bool pipelined = ", "const bool pipelined = locked == ND_VSHARD_NONE && "),),
     ),
     "group-read-forgotten": Mutation(
         "XREADGROUP counts as changing no key",
