@@ -434,6 +434,8 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
         memcpy(to, p, n);
         s->len = (uint32_t)n;
         s->state = SLOT_READY;
+        if (s->has_passed && s->peer)
+            window_acknowledge_early(e, c, s);
     }
     enforce_output_limit(e, c);
     budget_update_conn_memory(e, c);

@@ -32,11 +32,12 @@ int nd_engine_conn_set_modes(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t
 typedef struct slot {
     uint8_t state; /* SLOT_* */
     bool write : 1;
-    bool merged : 1;   /* the reply is that of several operations (conn_hooks.merged) */
-    bool is_alone : 1; /* the command is small, and no other was in flight when it was admitted */
-    bool is_late : 1;  /* later commands were sent before it (window.c) */
-    uint8_t room : 2;  /* enum reply_room */
-    uint16_t peer;     /* forwarded to worker peer - 1; 0 = here */
+    bool merged : 1;     /* the reply is that of several operations (conn_hooks.merged) */
+    bool is_alone : 1;   /* the command is small, and no other was in flight when it was admitted */
+    bool is_late : 1;    /* later commands were sent before it (window.c) */
+    bool has_passed : 1; /* it was sent before an operation of the ordered queue, which waits for it (window.c) */
+    uint8_t room : 2;    /* enum reply_room */
+    uint16_t peer;       /* forwarded to worker peer - 1; 0 = here */
     uint32_t start_ms;
     union {
         uint32_t cost; /* until the reply has come (admission.h) */

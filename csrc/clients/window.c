@@ -9,6 +9,9 @@
  * A command that has waited for its key slot (turn/pipeline.h) may arrive after later ones, whose replies have used up the
  * window. When it is the client's oldest, its worker says so (TAKEN_OLDEST), and it passes the parked commands.
  *
+ * An operation of the ordered queue waits for the commands that have passed it, so their replies are acknowledged as they
+ * arrive. They are small, as such commands return no data.
+ *
  * A reply that is built when an entry is applied cannot wait, such as a value that a write returns. Its size is reserved
  * in advance, from the stored value, and the client's next command waits instead.
  */
@@ -45,7 +48,10 @@ void window_add_unacknowledged(nd_engine *e, conn *c, uint32_t worker, size_t n)
         ND_ASSERT(c->unacknowledged);
     }
     c->unacknowledged[worker] += n;
-    c->acknowledges |= c->unacknowledged[worker] >= e->window / 4;
+    if (c->unacknowledged[worker] < e->window / 4)
+        return;
+    c->acknowledges = true;
+    conn_schedule_flush(e, c); /* notices and runs use the window without causing output */
 }
 
 void window_acknowledge(nd_engine *e, conn *c)
@@ -67,6 +73,12 @@ void window_acknowledge(nd_engine *e, conn *c)
                               c->unacknowledged[w] < TAKEN_OLDEST ? (uint32_t)c->unacknowledged[w] : TAKEN_OLDEST - 1);
         c->unacknowledged[w] = 0;
     }
+}
+
+void window_acknowledge_early(nd_engine *e, conn *c, slot *s)
+{
+    window_add_unacknowledged(e, c, s->peer - 1u, s->len);
+    s->peer = 0;
 }
 
 void window_on_client_gone(nd_engine *e, conn *c)

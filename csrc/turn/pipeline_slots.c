@@ -131,6 +131,7 @@ static void occupy_slot(conn *c, uint32_t seq, uint32_t key_slot, slot_queue *q)
         mark_busy(p, q, s, seq);
     if (!p)
         return;
+    s->has_passed = p->first && seq_before(p->first->seq, seq);
     s->is_late = seq_before(seq + 1, p->sent_end);
     p->sent_end = s->is_late ? p->sent_end : seq + 1;
 }

@@ -132,6 +132,23 @@ static void a_read_that_was_passed_is_not_parked_for_ever(void)
     end_both(ws);
 }
 
+/* PUBLISH waits for the write, and for the reads that pass it, whose replies wait for its own. */
+static void commands_that_pass_the_ordered_queue_do_not_fill_the_window(void)
+{
+    worker ws[WORKERS];
+    start_with_small_output(ws);
+    ws[0].engine->window = ws[1].engine->window = 64;
+    client c = connect_to(&ws[0]);
+    say(&c, "set", key_of(1, 0), "v", 1);
+    say(&c, "publish", "news", "v", 1);
+    for (uint32_t i = 1; i <= COUNT; i++)
+        say(&c, "scard", key_of(1, i), NULL, 0);
+    serve(ws, &c, 1, 2 + COUNT);
+    ND_ASSERT(!memchr(c.in, '-', c.in_len));
+    client_end(&c);
+    end_both(ws);
+}
+
 /* What waited for it is forgotten, and who gets its place is served. */
 static void a_client_leaves_with_commands_waiting(void)
 {
@@ -295,6 +312,7 @@ int main(void)
         runs_with_large_replies(owner, "getdel");
     }
     a_read_that_was_passed_is_not_parked_for_ever();
+    commands_that_pass_the_ordered_queue_do_not_fill_the_window();
     a_client_leaves_with_commands_waiting();
     return 0;
 }

@@ -42,6 +42,11 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         ("order-handovers",),
         (("csrc/peers/peer.c", "from->has_oldest = true;", ";"),),
     ),
+    "acknowledgement-waits-for-output": Mutation(
+        "notices fill a client's window, and only a reply, which they hold back, would acknowledge them",
+        ("order-handovers",),
+        (("csrc/clients/window.c", "conn_schedule_flush(e, c);", ""),),
+    ),
     "stale-leader-says-empty": Mutation(
         "a blocking pop times out on a list whose push a leader without a lease has not applied",
         (),
