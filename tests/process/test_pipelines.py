@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import signal
 from contextlib import ExitStack
 from itertools import count
@@ -110,6 +111,27 @@ def test_large_replies_on_one_key_may_exceed_the_output_limit_together(link, wor
     link.run(b"SET", key.encode(), value)
     replies = run(link, [("EXPIRE", key, 3600), ("GET", key)] * 16)
     assert [len(reply) > len(value) for reply in replies[1::2]] == [True] * 16
+
+
+@pytest.mark.parametrize("worker", [0, 1])
+def test_pops_beyond_the_output_limit_lose_no_element(link, worker):
+    key, element = key_at(worker, "jobs"), "v" * (1 << 20)
+    run(link, [("RPUSH", key, element)] * 80)
+    before = link.run(b"INFO", b"commandstats")
+    assert [len(reply) > len(element) for reply in run(link, [("LPOP", key)] * 80)] == [True] * 80
+    assert calls_of(b"lpop", link.run(b"INFO", b"commandstats")) - calls_of(b"lpop", before) == 80
+
+
+def calls_of(name, statistics):
+    match = re.search(rb"cmdstat_%b:calls=(\d+)" % name, statistics)
+    return int(match[1]) if match else 0
+
+
+@pytest.mark.parametrize("worker", [0, 1])
+def test_reads_of_a_value_that_their_pipeline_has_enlarged_are_all_answered(link, worker):
+    key = key_at(worker, "grown")
+    replies = run(link, [("SETRANGE", key, 1 << 20, "v"), *[("GET", key)] * 80, ("DEL", key)])
+    assert [len(reply) > 1 << 20 for reply in replies[1:-1]] == [True] * 80
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

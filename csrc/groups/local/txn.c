@@ -176,7 +176,8 @@ static void run_read_only(nd_engine *e, const txn *t)
 /* Returns true if a connection's run was returned for its length, or begins with commands that need no log. */
 static bool answer_run_at_once(nd_engine *e, const txn *t)
 {
-    const bool may_be_costly = t->writes && (t->any_flags & (ND_CMD_VALUE | ND_CMD_TIMED));
+    const uint32_t costly = ND_CMD_VALUE | ND_CMD_RETURNS | ND_CMD_ONCE | ND_CMD_TIMED;
+    const bool may_be_costly = t->writes && (t->any_flags & costly);
     return ((may_be_costly || e->colds->used) && run_return_if_too_long(e, &t->ask, &t->to)) ||
            (t->writes && txn_answer_run_without_log(e, &t->ask, &t->to));
 }

@@ -2,11 +2,14 @@
 #include "groups/txn/run_limits.h"
 
 #include "base/ringset.h"
+#include "clients/clients.h"
+#include "clients/costs.h"
 #include "clients/large_replies.h"
 #include "clients/turn_time.h"
 #include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/engines/cold_fetch.h"
+#include "groups/rows/run.h"
 #include "groups/vshard/noop_writes.h"
 
 #define COMMAND_REPLY_BYTES 2048 /* for each command; with SLOTS_MAX, this bounds all of a connection's runs */
@@ -72,7 +75,54 @@ static size_t estimate_reply(nd_engine *e, const command *c, size_t largest)
     return size;
 }
 
-static uint32_t count_fitting_commands(nd_engine *e, const txn_request *run, const dest *to)
+/* Returns how many of the run's commands must be tried, because their replies could exceed run_reply_bytes_max whatever the
+ * estimate says. Only a string's size is known without running the command, and only until it may have grown. */
+static uint32_t count_commands_to_try(nd_engine *e, const txn_request *run)
+{
+    size_t bound = 0;
+    bool may_have_grown = false;
+    uint32_t n = 0, tried = 0;
+    command c;
+    for (size_t at = 0; next_command(e, run, &at, &c);) {
+        const uint32_t flags = c.row->flags;
+        n++;
+        if ((flags & ND_CMD_VALUE) && !may_have_grown)
+            bound += estimate_reply(e, &c, 0) + at;
+        else if (flags & (ND_CMD_RETURNS | ND_CMD_ONCE))
+            bound += max_reply_size(e);
+        if (!(flags & ND_CMD_WRITE))
+            continue;
+        may_have_grown |= (flags & (ND_CMD_GROWS | ND_CMD_ONCE)) || nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, 1);
+        tried = bound > run_reply_bytes_max(e) ? n : 0;
+    }
+    return tried;
+}
+
+/* Runs the command under the caller's savepoint, and returns the size of its reply. It counts in no statistics. */
+static size_t measure_reply(nd_engine *e, const command *c, const dest *to)
+{
+    const uint64_t runs = e->m->by_command[c->row->number].runs;
+    const uint64_t hits = e->m->keyspace_hits;
+    const uint64_t misses = e->m->keyspace_misses;
+    const size_t made = e->made;
+    const dest *served = e->clients->served;
+    const costs_attempt attempt = costs_begin_attempt(e);
+    const entry_time when = time_for_read(e);
+    e->reply.len = 0;
+    e->reply.resp = to->resp;
+    e->clients->served = to;
+    run(e, c->row, c->vshard, c->argv, c->argc, &when, &e->reply);
+    e->clients->served = served;
+    costs_end_attempt(e, attempt, false);
+    e->made = made;
+    e->m->keyspace_misses = misses;
+    e->m->keyspace_hits = hits;
+    e->m->by_command[c->row->number].runs = runs;
+    return e->reply.len;
+}
+
+/* The replies of the first `tried` commands are measured, and the others are estimated. */
+static uint32_t count_fitting_commands(nd_engine *e, const txn_request *run, const dest *to, uint32_t tried)
 {
     size_t reply_bytes = 0, largest = 0;
     uint64_t planned_ns = 0;
@@ -81,7 +131,8 @@ static uint32_t count_fitting_commands(nd_engine *e, const txn_request *run, con
     for (size_t at = 0, begin = 0; next_command(e, run, &at, &c); begin = at) {
         if (e->colds->used && needs_archived_samples(e, &c, to))
             return fitting;
-        reply_bytes += estimate_reply(e, &c, largest);
+        const bool is_measured = n < tried && n == fitting && !e->fatal;
+        reply_bytes += is_measured ? measure_reply(e, &c, to) : estimate_reply(e, &c, largest);
         planned_ns += c.row->flags & ND_CMD_TIMED ? turn_time_estimate(e, c.row) : 0;
         largest = at - begin > largest ? at - begin : largest;
         if (fitting == n++ && replies_fit(e, run, to, n, at, reply_bytes) && !turn_time_exceeds_budget(e, planned_ns))
@@ -94,7 +145,11 @@ static uint32_t count_fitting_commands(nd_engine *e, const txn_request *run, con
 
 bool run_return_if_too_long(nd_engine *e, const txn_request *run, const dest *to)
 {
-    const uint32_t fitting = count_fitting_commands(e, run, to);
+    const uint32_t tried = count_commands_to_try(e, run);
+    const size_t mark = tried ? nd_store_savepoint(e->store) : 0;
+    const uint32_t fitting = count_fitting_commands(e, run, to, tried);
+    const int rc = tried ? nd_store_rollback(e->store, mark) : 0;
+    e->fatal = rc < 0 && !e->fatal ? rc : e->fatal;
     if (fitting == run->n)
         return false;
     e->reply.len = 0;

@@ -2,7 +2,8 @@
  *
  * Lone commands wait until their client has room for their replies, and leave time for other clients. A run must not get
  * around that. Its reads after the last write may be left unanswered, and are then sent again. Its other commands cannot be
- * repeated, so their replies and their time are estimated before the run is logged.
+ * repeated, so their replies and their time are estimated before the run is logged. If an estimate could be so wrong
+ * that replies would be lost, as with pops, the commands are tried and rolled back.
  */
 #ifndef ND_GROUPS_TXN_RUN_LIMITS_H
 #define ND_GROUPS_TXN_RUN_LIMITS_H
