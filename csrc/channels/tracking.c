@@ -189,19 +189,30 @@ static bool has_prefix(const nd_arg *name, const bytes *prefixes)
     return prefixes->len == 0;
 }
 
+/* Reads are recorded when they arrive, so the write that is under way may precede one that has been recorded. */
+static bool may_read_after_write(const conn *c) { return c->pipeline || c->solo; }
+
 /* Invalidates a key. `by` is the writer if it is a client of this worker, and has gen 0 otherwise. */
 static void invalidate_key(nd_engine *e, const nd_arg *name, reader by)
 {
     tracking *t = e->tracking;
     tracked_key **at = t->n ? find_tracked_key(t, name, nd_rowhash_key(name->ptr, name->len)) : NULL;
-    for (uint32_t i = 0; at && *at && i < (*at)->n; i++) {
-        const reader *r = &(*at)->readers[i];
-        conn *c = find_tracking_client(e, r);
-        if (c && !((c->tracker->flags & ND_TRACK_NOLOOP) && r->conn == by.conn && r->gen == by.gen))
+    tracked_key *key = at ? *at : NULL;
+    uint32_t kept = 0;
+    for (uint32_t i = 0; key && i < key->n; i++) {
+        const reader r = key->readers[i];
+        conn *c = find_tracking_client(e, &r);
+        if (c && !((c->tracker->flags & ND_TRACK_NOLOOP) && r.conn == by.conn && r.gen == by.gen))
             queue_invalidation(e, c, name);
+        else if (c && may_read_after_write(c))
+            key->readers[kept++] = r;
     }
-    if (at && *at)
+    if (kept) {
+        t->items -= key->n - kept;
+        key->n = kept;
+    } else if (key) {
         drop_tracked_key(t, at);
+    }
     for (uint32_t i = 0; i < t->broadcast.n; i++) {
         conn *c = e->conns[t->broadcast.v[i]];
         if (has_prefix(name, &c->tracker->prefixes) && (!c->user || acl_may_read(c->user, name)) &&

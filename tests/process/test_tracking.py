@@ -65,6 +65,8 @@ a SET k 3
 b SET k 4
 a GET k
 b SET k 5
+a MULTI | SET k 8 | GET k | EXEC
+b SET k 9
 a CLIENT TRACKINGINFO
 a CLIENT TRACKING ON OPTIN
 a GET k
@@ -198,6 +200,15 @@ def test_the_keys_of_a_script_in_a_transaction_are_tracked(node: Node) -> None:
         one.pipeline([(b"MULTI",), (b"EVAL", b"return redis.call('get', KEYS[1])", b"1", b"scripted"), (b"EXEC",)])
         node.client().set("scripted", 1)
         assert one.next() == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$8\r\nscripted\r\n"
+
+
+def test_a_key_that_a_pipeline_writes_and_then_reads_is_tracked_with_noloop(node: Node) -> None:
+    with RawConnection(node.port) as reader:
+        reader.run(b"HELLO", b"3")
+        reader.run(b"CLIENT", b"TRACKING", b"ON", b"NOLOOP")
+        reader.pipeline([(b"SET", b"own", b"1"), (b"GET", b"own")])
+        node.client().set("own", 2)
+        assert reader.next() == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$3\r\nown\r\n"
 
 
 def cached(port: int) -> redis.Redis:
