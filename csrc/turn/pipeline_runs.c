@@ -104,7 +104,7 @@ static void divide_reply(nd_engine *e, conn *c, slot_queue *q, nd_arg rest)
     reply_skip_line(&rest);
     if (!rest.len) /* not even the first reply has fitted */
         q->run_max = 1;
-    for (bool left_out; rest.len;) {
+    for (bool left_out = false; rest.len;) {
         const nd_arg values = reply_take_values(&rest, 1, &left_out);
         operation_answer(e, c, q->first, values.ptr, values.len);
     }
