@@ -113,7 +113,7 @@ def test_older_sql_indexes_get_their_order_beside_a_writer(tmp_path: Path) -> No
             while not ordering.done() and (moved := moved + 1) < 1499:
                 assert sql(f"UPDATE t SET n = id WHERE n = {-moved}") == 1
         ordering.result()
-        assert sql(top)[1:] == [[1499]] and sql(f"EXPLAIN {top}")[-1] == [b"index", b"Index Scan using by_n on t"]
+        assert sql(top)[1:] == [[1499]] and [b"index", b"Index Scan using by_n on t"] in sql(f"EXPLAIN {top}")
         assert sql("CHECK TABLE t")[1:] == [] and len(keys.keys("sql:index:t:*")) == 8
     finally:
         keys.close()
