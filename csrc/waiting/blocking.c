@@ -306,6 +306,13 @@ static void poll_keys(nd_engine *e, waiting *w)
     heap_add(e->blocking, w);
 }
 
+/* The timeout has passed, but the keys that are ASKED may have data. So their workers get one more deadline. */
+static void await_answers(nd_engine *e, waiting *w)
+{
+    w->until_us = e->now_us + e->waits.timeouts.command_ms * 1000ull;
+    heap_add(e->blocking, w);
+}
+
 void blocking_on_timer(nd_engine *e)
 {
     blocking *b = e->blocking;
@@ -320,10 +327,8 @@ void blocking_on_timer(nd_engine *e)
             poll_keys(e, w);
             continue;
         }
-        if (w->asked && !w->over) { /* the keys may have data: await their workers, for one deadline */
-            w->until_us = e->now_us + e->waits.timeouts.command_ms * 1000ull;
-            heap_add(b, w);
-        }
+        if (w->asked && !w->over)
+            await_answers(e, w);
         w->over = true;
         if (w->tries || w->heap_at != NO_HEAP || (!w->asked && has_ready_key(w)))
             continue;
@@ -595,6 +600,21 @@ static bool collect_stream_replies(nd_engine *e, conn *c, const uint8_t **p, siz
     return waits;
 }
 
+/* Forgets what is known about key `i`. Until its worker answers, no key is tried, and the reply cannot be nil. */
+static void reset_key_state(nd_engine *e, conn *c, uint32_t i)
+{
+    (void)e;
+    uint8_t *state = &c->waiting->state[i - c->waiting->first];
+    c->waiting->asked += *state != ASKED;
+    *state = ASKED;
+}
+
+static void ask_again(nd_engine *e, conn *c, uint32_t i)
+{
+    reset_key_state(e, c, i);
+    send_queue_operation(e, c, WAIT_QUEUE_ASK_AGAIN, i);
+}
+
 bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
 {
     waiting *w = c->waiting;
@@ -603,13 +623,21 @@ bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     const bool blocked = w->type == WAIT_QUEUE_STREAM && !w->unseen; /* XREAD stays blocked if its key changes type */
     if (w->unseen && collect_stream_replies(e, c, p, n))
         return true;
-    bool nothing = is_nil_reply(*p, *n) || ((blocked || w->is_recheck) && has_error_code(*p, *n, "-WRONGTYPE"));
-    /* A poll may find that the group has no leader at all. The client then waits for one, but not for a repair. */
-    nothing |= !w->over && !w->unseen && conn_forwards_commands(e, c) && has_error_code(*p, *n, NO_LEADER_ERROR);
-    const bool has_untried_key = !(w->type & WAIT_QUEUE_STREAM) && !w->asked && has_ready_key(w);
+    const bool pops = !(w->type & WAIT_QUEUE_STREAM);
+    /* An attempt may find that the group has no leader at all. The client then waits for one, but not for a repair. */
+    const bool has_no_leader =
+        !w->over && !w->unseen && conn_forwards_commands(e, c) && has_error_code(*p, *n, NO_LEADER_ERROR);
+    const bool nothing =
+        has_no_leader || is_nil_reply(*p, *n) || ((blocked || w->is_recheck) && has_error_code(*p, *n, "-WRONGTYPE"));
+    const bool may_have_data = pops && has_no_leader && !w->is_recheck;
+    if (pops && nothing && w->state[w->end - 1 - w->first] == READY && DISTURBS("blocked-client-asks-again"))
+        ask_again(e, c, w->end - 1);
+    const bool has_untried_key = pops && (w->asked || has_ready_key(w));
     if (nothing && (!w->over || w->is_recheck || has_untried_key)) {
         w->tries = false;
-        if (!w->over)
+        if (may_have_data)
+            ask_again(e, c, w->tried);
+        else if (!w->over)
             send_queue_operation(e, c, WAIT_QUEUE_RETRY, w->tried);
         list_push(&e->blocking->ready, c->idx);
         return true;
@@ -707,7 +735,13 @@ static bool unblock_if_forbidden(nd_engine *e, conn *c)
 static void try_first_ready_key(nd_engine *e, conn *c)
 {
     waiting *w = c->waiting;
-    if (w->tries || (w->unchecked && unblock_if_forbidden(e, c)) || w->asked)
+    if (w->tries || (w->unchecked && unblock_if_forbidden(e, c)))
+        return;
+    if (w->asked && w->over && w->heap_at == NO_HEAP) {
+        await_answers(e, w);
+        arm_timer(e);
+    }
+    if (w->asked)
         return;
     if (w->consumed && w->unseen > 1 && has_ready_key(w) && conn_forwards_commands(e, c)) {
         read_ready_streams_together(e, c);
@@ -770,7 +804,7 @@ void blocking_send_to_worker(nd_engine *e, uint32_t worker)
 static bool receive_queue_operations(nd_engine *e, uint32_t worker, const uint8_t *p, size_t n)
 {
     while (n >= LINE_BYTES && n - LINE_BYTES >= (uint64_t)get32(p + 24) + get32(p + 28) && p[0] >= WAIT_QUEUE_JOIN &&
-           p[0] <= WAIT_QUEUE_JOIN_AT_END) {
+           p[0] <= WAIT_QUEUE_ASK_AGAIN) {
         nd_arg key = {p + LINE_BYTES, get32(p + 24)}, group = {key.ptr + key.len, get32(p + 28)};
         uint32_t vshard = get16(p + 2);
         waiter who = {.conn = get32(p + 4),
@@ -820,14 +854,6 @@ static void each_blocked_key_at(nd_engine *e, uint32_t worker, void (*fn)(nd_eng
             if (nd_routing_table_lookup(e->page, nd_vshard_of_key(&c->py_argv[i])).here == worker + 1)
                 fn(e, c, i);
     }
-}
-
-static void reset_key_state(nd_engine *e, conn *c, uint32_t i)
-{
-    (void)e;
-    uint8_t *state = &c->waiting->state[i - c->waiting->first];
-    c->waiting->asked += *state != ASKED;
-    *state = ASKED;
 }
 
 static void rejoin_queue(nd_engine *e, conn *c, uint32_t i) { send_queue_operation(e, c, WAIT_QUEUE_JOIN, i); }

@@ -335,7 +335,7 @@ static bool same_waiter(const waiter *a, const waiter *b)
 }
 
 /* Inserts a waiter in order of arrival, nearly always at the end. One that is already queued is just answered again. */
-static void add_waiter(nd_engine *e, line *l, const waiter *who)
+static void add_waiter(nd_engine *e, line *l, const waiter *who, bool may_poll)
 {
     waiter **at = &l->first;
     uint64_t place = 0;
@@ -355,7 +355,8 @@ static void add_waiter(nd_engine *e, line *l, const waiter *who)
     if (group_if_follower(e, l)) {
         subscribe_at_leader(e, l);
         (*at)->asked = l->requests;
-        poll_if_cut_off(e, l);
+        if (may_poll)
+            poll_if_cut_off(e, l);
         return;
     }
     bool all_try;
@@ -408,8 +409,8 @@ void wait_queue_apply_operation(nd_engine *e, uint8_t what, uint8_t type, uint32
     line *l = find_or_create(e->blocking, type, vshard, key, group);
     if (what == WAIT_QUEUE_JOIN_AT_END)
         send_last_id(e, l, who);
-    if (what == WAIT_QUEUE_JOIN || what == WAIT_QUEUE_JOIN_AT_END) {
-        add_waiter(e, l, who);
+    if (what == WAIT_QUEUE_JOIN || what == WAIT_QUEUE_JOIN_AT_END || what == WAIT_QUEUE_ASK_AGAIN) {
+        add_waiter(e, l, who, what != WAIT_QUEUE_ASK_AGAIN);
         return;
     }
     waiter **at = &l->first;

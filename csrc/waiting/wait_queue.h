@@ -20,9 +20,10 @@ enum { WAIT_QUEUE_STREAM = 64, WAIT_QUEUE_GROUP = 128 | WAIT_QUEUE_STREAM };
 enum {
     WAIT_QUEUE_JOIN = 1,
     WAIT_QUEUE_LEAVE = 2,
-    WAIT_QUEUE_RETRY = 3,      /* the client found nothing, and stays blocked */
-    WAIT_QUEUE_CONFIRM = 4,    /* sent through the ring right after a woken client's attempt */
-    WAIT_QUEUE_JOIN_AT_END = 5 /* like JOIN, and requests the stream's last id */
+    WAIT_QUEUE_RETRY = 3,       /* the client found nothing, and stays blocked */
+    WAIT_QUEUE_CONFIRM = 4,     /* sent through the ring right after a woken client's attempt */
+    WAIT_QUEUE_JOIN_AT_END = 5, /* like JOIN, and requests the stream's last id */
+    WAIT_QUEUE_ASK_AGAIN = 6 /* like JOIN, after an attempt that reached no leader; the next one waits for the tick */
 };
 
 enum { /* what a waiter is told about its key */

@@ -6,6 +6,7 @@ PIPELINE = "csrc/turn/pipeline.c"
 RUNS = "csrc/turn/pipeline_runs.c"
 SLOTS = "csrc/turn/pipeline_slots.c"
 EXECUTE = "csrc/groups/txn/execute.c"
+BLOCKING = "csrc/waiting/blocking.c"
 WAIT_QUEUE = "csrc/waiting/wait_queue.c"
 ALL = ("order-handovers", "order-outages", "order-deadlines")
 
@@ -46,6 +47,17 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         "notices fill a client's window, and only a reply, which they hold back, would acknowledge them",
         ("order-handovers",),
         (("csrc/clients/window.c", "conn_schedule_flush(e, c);", ""),),
+    ),
+    "pop-overlooks-an-unanswered-key": Mutation(
+        "a blocking pop times out although the worker of one of its keys has yet to answer",
+        ALL,
+        ((BLOCKING, "pops && (w->asked || has_ready_key(w))", "pops && !w->asked && has_ready_key(w)"),),
+    ),
+    "no-leader-means-empty": Mutation(
+        "a blocking pop times out on a list whose group had no leader",
+        (),
+        ((BLOCKING, "pops && has_no_leader && !w->is_recheck", "false"),),
+        "tests/sim/test_histories.py",
     ),
     "stale-leader-says-empty": Mutation(
         "a blocking pop times out on a list whose push a leader without a lease has not applied",

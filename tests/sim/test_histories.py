@@ -165,6 +165,20 @@ def test_a_blocking_pop_that_reaches_no_leader_gets_an_error(scene: Scene) -> No
     assert str(scene.replies(1)[0]).startswith("DEADLINE")
 
 
+def test_a_blocking_pop_that_has_found_no_leader_does_not_answer_nil(scene: Scene) -> None:
+    """The other follower could relay the first attempt, but no election ends."""
+    network = scene.cluster.network
+    scene.send("RPUSH", "jobs", "a")
+    assert scene.replies(1) == [1]
+    scene.leader.die()
+    network.hold(network.into(scene.third.node))  # only Raft's messages
+    scene.step(30 * STEP_US)
+    scene.send("BLPOP", "jobs", 65)  # longer than the deadline of its first attempt
+    scene.third.die()
+    scene.step(130_000_000)
+    assert str(scene.replies(1)[0]).startswith("DEADLINE")
+
+
 def test_a_blocking_pop_waits_for_the_transaction_that_has_locked_its_list() -> None:
     """Its client may already have seen the transaction's write in the other group."""
     spec = replace(SPEC, cluster=replace(SPEC.cluster, groups=2))
