@@ -47,6 +47,7 @@ typedef struct slot_queue {
     uint16_t run_length; /* of the run in flight */
     uint16_t run_max;    /* is lowered when replies are too large for a run */
     bool is_busy;
+    bool follows_write; /* its latest request has written */
 } slot_queue;
 
 /* Operations from the head of the ordered queue that run as one transaction. Its reply arrives in the first one's slot. */

@@ -37,7 +37,7 @@ static uint32_t choose_run(nd_engine *e, const conn *c, const slot_queue *q, boo
             break;
         n++;
         last_write = operation_writes(o) ? n : last_write;
-        has_read_data |= !last_write && (o->cmd.row->flags & ND_CMD_RETURNS);
+        has_read_data |= !last_write && !q->follows_write && (o->cmd.row->flags & ND_CMD_RETURNS);
     }
     *writes = last_write != 0;
     return reads_are_instant ? last_write : n;

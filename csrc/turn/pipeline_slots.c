@@ -111,6 +111,7 @@ static void mark_busy(pipeline *p, slot_queue *q, slot *s, uint32_t seq)
     ND_ASSERT(!q->first || q->first->seq == seq);
     q->is_busy = true;
     q->last_seq = seq;
+    q->follows_write = s->write;
     s->u.request.queue = q;
     p->busy_slots++;
     set_ready(p, q, false);
@@ -163,8 +164,8 @@ dest pipeline_begin_queued_request(nd_engine *e, conn *c, const operation *o, sl
     dest to = front_reply_destination(e, c);
     to.seq = o->seq;
     to.patient = o->patient;
-    occupy_slot(c, o->seq, q ? q->key_slot : p->merged.n ? slot_of_merged_commands(p) : ALL_SLOTS, q);
     s->write = writes;
+    occupy_slot(c, o->seq, q ? q->key_slot : p->merged.n ? slot_of_merged_commands(p) : ALL_SLOTS, q);
     s->start_ms = (uint32_t)(e->now_us / 1000);
     return to;
 }

@@ -507,7 +507,8 @@ static int apply_commits(nd_wake *w, uint32_t n, uint64_t now_us)
 
 static int poll_clients(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t time_ms)
 {
-    if (!(what & (ND_WAKE_CLIENTS | ND_WAKE_BELL)))
+    /* A reply may have freed a slot, whose waiting commands should not miss the next append. */
+    if (!(what & (ND_WAKE_CLIENTS | ND_WAKE_BELL)) && !w->engine->resume.n)
         return 0;
     return nd_engine_poll(w->engine, now_us, timestamp_for_reads(w, time_ms), 0); /* the bell need not be read */
 }
@@ -601,17 +602,23 @@ static void send_raft_messages(nd_wake *w, uint64_t now_us)
 
 /* ---- a wake-up ---- */
 
-/* Applies committed entries and appends waiting ones, until none are left. */
-static int apply_and_append(nd_wake *w, uint64_t now_us, uint64_t time_ms)
+/* Applies committed entries, reads clients, and appends waiting entries, until none are left. */
+static int apply_and_append(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t time_ms)
 {
     int bits = 0, code = 0;
     uint32_t n;
+    bool has_polled = false;
     do {
         n = nd_fast_path_take_committed_ranges(w->fast_path, w->commits);
         code = n ? apply_commits(w, n, now_us) : 0;
         if (code < 0)
             return code;
         bits |= code;
+        if (!has_polled && (bits & ND_TURN_STOPPED)) /* Python must see to that group first */
+            bits |= ND_TURN_MORE;
+        else if (!has_polled && (code = poll_clients(w, what, now_us, time_ms)) < 0)
+            return code;
+        has_polled = true;
         code = w->log.busy || bits & ND_TURN_STOPPED ? 0 : write_log(w, now_us, time_ms);
         if (code < 0)
             return code;
@@ -659,9 +666,7 @@ int nd_wake_run(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t time_ms)
     }
     if (what & ND_WAKE_DISK && (code = reap_append(w)) < 0)
         return code;
-    if ((code = poll_clients(w, what, now_us, time_ms)) < 0)
-        return code;
-    if ((code = apply_and_append(w, now_us, time_ms)) < 0)
+    if ((code = apply_and_append(w, what, now_us, time_ms)) < 0)
         return code;
     bits |= code | nd_engine_flush(w->engine, now_us);
     if (bits & ND_TURN_REMOTE) {
