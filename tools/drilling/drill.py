@@ -26,6 +26,8 @@
     tools/drill cut-link --nodes 5          a group moves while its leader is cut from the planner's node; as root
     tools/drill mixed --minutes 10          all of these, in random order; half of them right after a split. The last
                                             two need five nodes
+    tools/drill mixed --older CHECKOUT      node 1 runs that built checkout of the last release for the first third of
+                                            the drill, and is then upgraded
     tools/drill damage-all                  all nodes set their stores aside at once, twice, and get them put back
     tools/drill grow --times 10             the cluster grows to six nodes and shrinks again
     tools/drill fill-disk                   groups move onto a disk that fills up; as root
@@ -140,6 +142,7 @@ FINDINGS_SHOWN = 3
 QUERIES_BETWEEN = 100
 ARRAY_WRITERS = TRACKERS = 2
 TRANSFERRING = SEARCHING = QUERYING = SQL_WRITERS = GRAPH_CLIENTS = 3  # the number of clients of each kind
+OLDER_SHARE = 1 / 3  # of the faults or the minutes
 CLONE_NEWNET = 0x40000000
 
 
@@ -290,6 +293,8 @@ class Drill:
             self.wait_for_failover(node)  # by then the others know that the node is down
             run_verb("node", "remove", number, *asked)
         shutil.rmtree(cluster.data_dir(node))
+        if node == 1:  # without it, the cluster may have risen to a level that the older release lacks
+            cluster.older_checkout = ""
         cluster.spawn(node, *run_verb("token", "create", *asked).split()[2:])
         return f"node {node} {'drained' if drains else 'lost'} and replaced"
 
@@ -321,7 +326,14 @@ class Drill:
         return f"node {node} given {count} workers" + (", and killed meanwhile" if kills else "")
 
     def restart(self) -> str:
-        node = self.choose_victim()
+        return self.restart_node(self.choose_victim())
+
+    def upgrade(self) -> str:
+        self.cluster.older_checkout = ""
+        self.victims.add(1)
+        return self.restart_node(1) + ", with this checkout's code"
+
+    def restart_node(self, node: int) -> str:
         self.cluster.signal(node, signal.SIGTERM)
         wait_for(lambda: not self.cluster.pid(node), lambda: f"node {node} does not end", time.monotonic() + RECOVERY_S)
         self.cluster.spawn(node)
@@ -568,12 +580,19 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     tags = [hash_tag_in(row.vshards[0]) for row in cluster.overview(1).groups]
     counters = [GRAPH_WRITE] * writes_graphs + [SQL_WRITE] * writes_sql(options)
     bystanders = Bystanders(dict(zip(cluster.numbers, shared, strict=True)), tags, counters)
-    bench_check = BenchCheck(shared, seed)
+    bench_check = BenchCheck(shared[1:] if options.older else shared, seed)  # 0.9.0 can reorder its clients' commands
     engines = searches, queries, arrays, graphs, sql_writers, metrics
     everyone = clients, bystanders, transfers, readers, trackers, bench_check, *engines
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
+
+    fault_numbers = itertools.count()
+
+    def next_fault(drill: Drill) -> str:
+        has_time_passed = deadline - time.monotonic() < 60 * options.minutes * (1 - OLDER_SHARE)
+        is_upgrade_due = next(fault_numbers) >= options.times * OLDER_SHARE or has_time_passed
+        return drill.upgrade() if cluster.older_checkout and is_upgrade_due else FAULTS[options.fault](drill)
 
     def should_stop() -> bool:
         """Returns whether the drill should end. It first lets some SQL statements finish, which faults would starve."""
@@ -589,7 +608,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
         each.start()
     bench_check.start()
     try:
-        waits = run.run(FAULTS[options.fault], clients, bystanders, options.times, should_stop)
+        waits = run.run(next_fault, clients, bystanders, options.times, should_stop)
     finally:
         clients.stop()
         bystanders.stop()
@@ -737,6 +756,7 @@ def main() -> int:
     parser.add_argument("--full", action="store_true", help="in `queues`: memory and the disk fill up instead")
     parser.add_argument("--kills", type=int, default=0, help="in `queues`: so many failovers under a steady load")
     parser.add_argument("--library", action="append", choices=queue_drill.KEYS, help="in `queues`; the default is all")
+    parser.add_argument("--older", type=Path, metavar="CHECKOUT", help="in `mixed`: node 1 begins with its code")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument(
         "--workers", type=parse_worker_counts, default=[1], help="of all nodes, or of each one, such as 2,1,3"
@@ -753,6 +773,8 @@ def main() -> int:
         parser.error("--block-udp applies only to `mirror`")
     if options.fault in ("mixed", "replace") and options.nodes < REPLICAS:
         parser.error(f"`{options.fault}` needs at least {REPLICAS} nodes")
+    if options.older and (options.fault != "mixed" or not (options.older / "nodedb_node").is_dir()):
+        parser.error("--older applies only to `mixed`, and needs a built checkout")
     if options.kills and (options.fault != "queues" or options.full):
         parser.error("--kills applies only to `queues`, without --full")
     if options.fault in ("mirror", "queues") and (options.hot or options.mirror):
@@ -767,6 +789,7 @@ def main() -> int:
     settings |= {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
     cluster = LocalCluster(str(directory), options.nodes, options.workers[0], base, "mtls", settings)
     cluster.sizes = [*itertools.islice(itertools.cycle(options.workers), options.nodes)]
+    cluster.older_checkout = str(options.older.resolve()) if options.older else ""
     directory.mkdir(parents=True, exist_ok=True)
     if options.sync_ms:
         cluster.settings |= InjectedDelays(directory, options.sync_ms).settings

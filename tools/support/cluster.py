@@ -89,6 +89,7 @@ class LocalCluster:
     checkout: str = str(ROOT)  # the checkout whose code the nodes run
     zones: list[str] = field(default_factory=list, kw_only=True)  # each node's zone; empty if there are none
     sizes: list[int] = field(default_factory=list, kw_only=True)  # workers in node order, if they are not all `workers`
+    older_checkout: str = field(default="", kw_only=True)  # if set, node 1 runs its code instead
     older_processor: int = field(default=0, kw_only=True)  # the node that runs with OLDER_PROCESSOR, if any
 
     # ---- ports and paths ----
@@ -270,7 +271,8 @@ class LocalCluster:
         # The default would collide with the SQL port.
         sql |= {"NODEDB_MIRROR_PORT": str(self.port(node, 6))} if sql else {}
         sentinel = {SENTINEL_PORT: str(self.port(node, SENTINEL_PORT_OFFSET))} if SENTINEL_PORT in self.settings else {}
-        env = inherited | ours | self.settings | sql | sentinel | {"PYTHONPATH": self.checkout}
+        checkout = self.older_checkout if node == 1 and self.older_checkout else self.checkout
+        env = inherited | ours | self.settings | sql | sentinel | {"PYTHONPATH": checkout}
         if node == self.older_processor:
             env["GLIBC_TUNABLES"] = ":".join(filter(None, (env.get("GLIBC_TUNABLES"), OLDER_PROCESSOR)))
         return env
