@@ -26,6 +26,7 @@ typedef struct world {
     row rows[VSHARDS][KEYS];
     uint64_t seed, index, filter_skips;
     int64_t now_ms; /* most expiries are within a second behind it */
+    uint32_t keys; /* so many of each vShard are used */
     bool running;
     uint8_t met[KEYS];
 } world;
@@ -110,7 +111,7 @@ static void op_edit(world *w, uint32_t v, uint32_t k, const nd_arg *key)
 static void op_key(world *w)
 {
     uint8_t buf[1024];
-    uint32_t v = (uint32_t)(rnd(&w->seed) % VSHARDS), k = (uint32_t)(rnd(&w->seed) % KEYS);
+    uint32_t v = (uint32_t)(rnd(&w->seed) % VSHARDS), k = (uint32_t)(rnd(&w->seed) % w->keys);
     nd_arg key = key_of(k, buf);
     row *r = &w->rows[v][k];
     nd_row got;
@@ -305,17 +306,18 @@ static void await_filters(const nd_store *s)
         usleep(200);
 }
 
-static void play(uint64_t seed, uint64_t memory_bytes_max, uint64_t txn_bytes_max, uint32_t steps)
+static void play(uint64_t seed, uint64_t memory_bytes_max, uint64_t txn_bytes_max, uint32_t keys)
 {
     static world w;
     memset(&w, 0, sizeof w);
     w.seed = seed;
+    w.keys = keys;
     w.dir = scratch_new();
     w.cfg = cfg_of(&w.dir);
     w.cfg.memory_bytes_max = memory_bytes_max;
     w.cfg.txn_bytes_max = txn_bytes_max;
     w.s = open_store(&w.cfg, VSHARDS);
-    for (uint32_t i = 0; i < steps; i++) {
+    for (uint32_t i = 0; i < STEPS; i++) {
         if (rnd(&w.seed) % 60 == 0) {
             await_filters(w.s);
             op_world(&w);
@@ -335,9 +337,10 @@ static void play(uint64_t seed, uint64_t memory_bytes_max, uint64_t txn_bytes_ma
 
 int main(void)
 {
-    play(1, (uint64_t)1 << 40, 1 << 20, STEPS);
-    play(2, 40000, 1 << 20, STEPS);
-    play(3, 0, 1 << 20, STEPS);
-    play(4, 40000, 5000, STEPS); /* most vShards are staged */
+    play(1, (uint64_t)1 << 40, 1 << 20, KEYS);
+    play(2, 40000, 1 << 20, KEYS);
+    play(3, 0, 1 << 20, KEYS);
+    play(4, 40000, 5000, KEYS); /* most vShards are staged */
+    play(5, 0, 1 << 20, 20);    /* one call of eviction can pass all rows */
     return 0;
 }
