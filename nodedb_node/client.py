@@ -7,7 +7,7 @@ import select
 import socket
 import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self, TypeVar
@@ -19,6 +19,8 @@ from nodedb_node.errors import NOT_APPLIED
 PATIENCE_S = 30.0  # the timeout of each socket operation, not of a whole request
 SEND_BYTES, RECEIVE_BYTES = 1 << 18, 1 << 16
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0  # the first and the longest pause between retries
+TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")  # as redis-py names them in a URL
+TLS_OPTIONS = (*TLS_FILES, "ssl_check_hostname")
 
 T = TypeVar("T")
 
@@ -118,8 +120,22 @@ def tls_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
     """Returns a TLS context that trusts the system's CAs if `ca` is empty; the client's certificate is optional. Raises
     OSError."""
     context = ssl.create_default_context(cafile=ca or None)
+    # Python 3.13 adds this flag, which refuses CAs that redis-cli accepts, such as those of plain `openssl req -x509`.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if cert:
         context.load_cert_chain(cert, key or None)
+    return context
+
+
+def tls_context_of_url(options: Mapping[str, str]) -> ssl.SSLContext:
+    """Returns the context for a rediss:// URL's options. Raises ValueError, or OSError for a file."""
+    checks_name = options.get("ssl_check_hostname", "true").lower()
+    if checks_name not in ("true", "false"):
+        raise ValueError("ssl_check_hostname must be true or false")
+    if options.get("ssl_keyfile") and not options.get("ssl_certfile"):
+        raise ValueError("ssl_keyfile needs ssl_certfile")
+    context = tls_context(*(options.get(name, "") for name in TLS_FILES))
+    context.check_hostname = checks_name == "true"
     return context
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import ssl
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
@@ -17,7 +16,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from nodedb_node.arrays.errors import ArrayError, Unavailable, exception_from_reply
 from nodedb_node.async_client import AsyncConnection
-from nodedb_node.client import ErrorReply
+from nodedb_node.client import TLS_OPTIONS, ErrorReply, tls_context_of_url
 from nodedb_node.errors import NOT_APPLIED
 
 Word = bytes | memoryview | str | int
@@ -29,7 +28,6 @@ PAUSE_S, PAUSE_S_MAX = 0.02, 0.5
 IN_FLIGHT_MAX = 32  # concurrent commands; with parts of 256 KiB they hold 8 MiB
 REFUSED = ("OOM", "NOSPACE", "READONLY", "NOPERM", "NOAUTH", "WRONGPASS")
 REDIRECTED = "ERR arrays need a port that forwards commands: use the node's shared port, not in mode 'moved'"
-TLS_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 
 
 async def _call_once(connection: AsyncConnection, *words: Word) -> Any:
@@ -105,11 +103,7 @@ class Address:
         self.shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"  # the URL without credentials
 
     async def connect(self) -> AsyncConnection:
-        context = None
-        if self.tls:
-            context = ssl.create_default_context(cafile=self.options.get("ssl_ca_certs"))
-            if "ssl_certfile" in self.options:
-                context.load_cert_chain(self.options["ssl_certfile"], self.options.get("ssl_keyfile"))
+        context = tls_context_of_url(self.options) if self.tls else None
         loop = asyncio.get_running_loop()
         _, connection = await loop.create_connection(AsyncConnection, self.host, self.port, ssl=context)
         if self.user or self.password:

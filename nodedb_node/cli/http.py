@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import http.client
 import os
-import ssl
 
 from nodedb_node.admin.token import NAME, read_token
+from nodedb_node.client import tls_context
 from nodedb_node.config import Config
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import lock_holder
@@ -62,8 +62,8 @@ def _connect(host: str, port: int, ca: str, seconds: float) -> http.client.HTTPC
     if not ca:
         return http.client.HTTPConnection(host, port, timeout=seconds)
     try:
-        context = ssl.create_default_context(cafile=ca)
-    except (OSError, ssl.SSLError) as error:
+        context = tls_context(ca, "", "")
+    except OSError as error:
         raise StartError(ExitCode.USAGE, f"{ca} holds no certificate that could be trusted: {error}") from error
     return http.client.HTTPSConnection(host, port, timeout=seconds, context=context)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 import mmap
 import os
 import signal
+import ssl
 import sys
 import tempfile
 import time
@@ -22,7 +23,7 @@ from nodedb_node.backup.dumpfile import DumpError, DumpSummary, RdbKey, iter_dum
 from nodedb_node.backup.importing import DumpImporter, ImportProgress
 from nodedb_node.cli.connect import warn_unless_standalone
 from nodedb_node.cli.format import format_bytes, replace_control_characters
-from nodedb_node.client import Connection, Refused, tls_context
+from nodedb_node.client import TLS_FILES, TLS_OPTIONS, Connection, Refused, tls_context_of_url
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.follow.changes import ChangedKeys
 from nodedb_node.follow.differences import ABSOLUTE_TIMES_SINCE, find_differences
@@ -48,7 +49,7 @@ NEW_COPY = "run it again with --discard, which empties the node and copies every
 GIVE_UP = "if Redis is gone for good, --finish restores the expiry times, which are still postponed"
 DIFFERENCES_SHOWN = 100
 FIELD_TIMES_SINCE = 12  # the version of Redis 7.4's dumps
-TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")  # as redis-py names them in a URL
+UNTRUSTED = "name its CA with ?ssl_ca_certs=FILE, or add ssl_check_hostname=false if it lacks the host's name"
 NEEDS_PSYNC = (
     "following needs PSYNC, REPLCONF and INFO: allow them for a user in redis://USER:PASSWORD@HOST:PORT, or, if the "
     "service forbids them, stop the writers and import a dump"
@@ -58,20 +59,19 @@ NEEDS_PSYNC = (
 def parse_redis_url(url: str) -> RedisLogin:
     try:
         parts = urlsplit(url)
-        files, is_tls = dict(parse_qsl(parts.query, keep_blank_values=True)), parts.scheme == "rediss"
-        is_known = files.keys() <= {*TLS_FILES} if is_tls else parts.scheme == "redis" and not files
+        options, is_tls = dict(parse_qsl(parts.query, keep_blank_values=True)), parts.scheme == "rediss"
+        is_known = options.keys() <= {*TLS_OPTIONS} if is_tls else parts.scheme == "redis" and not options
         if is_known and parts.hostname and parts.path in ("", "/"):
-            if files.get("ssl_keyfile") and not files.get("ssl_certfile"):
-                raise ValueError("ssl_keyfile needs ssl_certfile")
             password = unquote(parts.password or "") or os.environ.get("REDISCLI_AUTH", "")
-            tls = tls_context(*(files.get(name, "") for name in TLS_FILES)) if is_tls else None
+            tls = tls_context_of_url(options) if is_tls else None
             return RedisLogin(parts.hostname, parts.port or 6379, unquote(parts.username or ""), password, tls)
     except OSError as error:
-        line = f"{', '.join(files.values())}: cannot be used for TLS: {error.strerror or error}"
+        files = [options[name] for name in TLS_FILES if name in options]
+        line = f"{', '.join(files)}: cannot be used for TLS: {error.strerror or error}"
         raise StartError(ExitCode.NO_INPUT, line) from error
     except ValueError as error:
         raise click.UsageError(f"--follow: {error}") from None
-    with_tls = f"rediss://... with the optional parameters {', '.join(TLS_FILES)}"
+    with_tls = f"rediss://... with the optional parameters {', '.join(TLS_OPTIONS)}"
     raise click.UsageError(f"--follow takes redis://[USER:PASSWORD@]HOST[:PORT] or {with_tls}; it copies all databases")
 
 
@@ -174,6 +174,9 @@ class RedisFollower:
             is_cluster = fetch_redis_info(self._login).get("cluster_enabled") == "1"
             link = RedisConnection(self._login)
             history, start = link.psync(*((old.history, old.offset) if old else ("?", 0)))
+        except ssl.SSLCertVerificationError as error:
+            line = f"the certificate of {self._name} is not trusted ({error.verify_message}); {UNTRUSTED}"
+            raise StartError(ExitCode.UNAVAILABLE, line + self._finish_advice()) from error
         except OSError as error:
             line = f"no Redis answers on {self._name}: {error.strerror or error}{self._finish_advice()}"
             raise StartError(ExitCode.UNAVAILABLE, line) from error

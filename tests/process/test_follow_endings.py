@@ -108,6 +108,10 @@ def test_expiring_keys_and_fields_go_both_ways_by_tls(node, ours, meanwhile, tmp
     ):
         with pytest.raises(StartError, match="certificate verify failed"):
             follow("export", node, tls_port, "rediss://127.0.0.1:{}")
+        unnamed = url.replace("127.0.0.1", "127.1")  # the same address, which the certificate does not name so
+        with pytest.raises(StartError, match=r"is not trusted.*ssl_check_hostname=false"):
+            follow("import", node, tls_port, unnamed)
+        url = f"{unnamed}&ssl_check_hostname=false" if version == reference.VALKEY else url
         for verb, source, target in (("export", ours, theirs), ("import", theirs, ours)):
             run(source, "SET soon 1 PX 1500; HSETEX brief PX 1500 FIELDS 2 a 1 b 2")
             meanwhile.append(lambda: wait_for(lambda: theirs.call("DBSIZE") == 3, "the expiry", 60))
