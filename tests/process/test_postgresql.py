@@ -144,6 +144,15 @@ def test_revoking_a_user_ends_its_connections(node: Node, command: str) -> None:
         assert revoked.closed and rows(other, "SELECT 1") == [(1,)]
 
 
+def test_client_kill_ends_a_connection_by_its_address(node: Node) -> None:
+    with connected(node) as killed, connected(node) as other:
+        [(port,)] = rows(killed, "SELECT client_port FROM pg_stat_activity WHERE pid = pg_backend_pid()")
+        assert node.client().client_kill_filter(addr=f"127.0.0.1:{port}") == 1
+        with pytest.raises(psycopg.OperationalError):
+            killed.execute("SELECT 1")
+        assert rows(other, "SELECT 1") == [(1,)]
+
+
 def test_samples_are_instants_in_every_time_zone(node: Node) -> None:
     node.client().ts().add("power:1", 1_768_519_800_000, 1)  # 23:30 on 15 January in UTC; it has no labels
     counted = "SELECT count(*), min(ts)::text FROM power WHERE ts >= '2026-01-16 00:00:00+01' AND ts < now()"

@@ -90,9 +90,9 @@ class TableStats(Struct, frozen=True, array_like=True):
 
 
 class Disconnect(Struct, frozen=True, tag="disconnect"):
-    """End this user's connections to the SQL port. Reply: their number."""
+    """End connections to the SQL port. Reply: their number."""
 
-    user: bytes
+    user: bytes | None  # None: any
     address: str = ""  # this and the next fields filter as in CLIENT KILL
     local_address: str = ""
     age_s: int = 0

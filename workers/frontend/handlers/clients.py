@@ -100,7 +100,8 @@ async def client_kill(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     found = await ctx.query_all_workers(KillClients(wanted, own), tuple[int, bool])
     ended = sum(count for count, _ in found)
     ctx.closing = any(itself for _, itself in found)
-    if wanted.user is not None and wanted.ids is None and wanted.kind in ("", "normal"):
+    names_other_port = not ended and bool(wanted.address or wanted.local_address)
+    if (wanted.user is not None or names_other_port) and wanted.ids is None and wanted.kind in ("", "normal"):
         disconnect = Disconnect(wanted.user, wanted.address, wanted.local_address, wanted.age_s)
         try:
             ended += await ctx.sql.kill_clients(disconnect)

@@ -269,7 +269,7 @@ class Client(asyncio.Protocol):
         self.connection_lost(None)
 
     def matches_kill_filter(self, wanted: Disconnect) -> bool:
-        if self._user is None or self._user.encode() != wanted.user:
+        if self._user is None or wanted.user not in (None, self._user.encode()):
             return False
         if wanted.only_unfinished and not self._protocol.has_unfinished_work:
             return False
