@@ -53,7 +53,7 @@ class NodeSection(Struct, frozen=True):
     ] = ""
     zone: Annotated[
         str,
-        Meta(pattern=ZONE_PATTERN),
+        Meta(pattern=ZONE_PATTERN, description="up to 63 ASCII letters, digits, dots, underscores and hyphens"),
         describe_setting(
             "name", "Rack or availability zone. Replicas of a key go to different zones. Empty: its own zone."
         ),
@@ -107,7 +107,7 @@ class ClientsSection(Struct, frozen=True):
     ] = ""
     keyspace_events: Annotated[
         str,
-        Meta(pattern=r"^[Ag$lshzxeKEtmdn]*$"),
+        Meta(pattern=r"^[Ag$lshzxeKEtmdn]*$", description="some of the letters Ag$lshzxeKEtmdn"),
         describe_setting("letters", "Keyspace events to publish, as in notify-keyspace-events. Empty: none."),
     ] = ""
     protected_mode: Annotated[
@@ -188,7 +188,9 @@ class ClientsSection(Struct, frozen=True):
         Port, describe_setting("port", "Port for Redis Sentinel's discovery protocol, usually 26379. 0: off.")
     ] = 0
     sentinel_name: Annotated[
-        str, Meta(pattern=r"^[!-~]{1,128}\Z"), describe_setting("name", "Master name that Sentinel clients ask for.")
+        str,
+        Meta(pattern=r"^[!-~]{1,128}\Z", description="1 to 128 ASCII characters without spaces"),
+        describe_setting("name", "Master name that Sentinel clients ask for."),
     ] = "mymaster"
     sentinel_master: Annotated[
         Literal["auto", "one", "each"],

@@ -87,6 +87,18 @@ def _with_time_for_scripts(config: Config) -> Config:
     return msgspec.structs.replace(config, clients=longer)
 
 
+def _suggest_quotes(text: str) -> str:
+    """Returns a hint for the first setting whose value is no TOML, but would be in quotes."""
+    import tomllib
+
+    for line in re.finditer(r"^[ \t]*(\w+)[ \t]*=[ \t]*([^\s\"'\[{#\\][^\"#\\\n]*)", text, re.MULTILINE):
+        try:
+            tomllib.loads(line[0].strip())
+        except tomllib.TOMLDecodeError:
+            return f'; did you mean {line[1]} = "{line[2].strip()}"?'
+    return ""
+
+
 def _settings_from_file(text: str, file: str, problems: list[str]) -> Sections:
     if not text.strip():
         return {}
@@ -95,7 +107,7 @@ def _settings_from_file(text: str, file: str, problems: list[str]) -> Sections:
     try:
         raw = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        problems.append(f"{file}: not TOML: {error}")
+        problems.append(f"{file}: not TOML: {error}{_suggest_quotes(text)}")
         return {}
     values: Sections = {}
     for section, pairs in raw.items():
@@ -272,6 +284,8 @@ def _describe_allowed_values(hint: Any) -> str:
             words.append(f"an integer {bound.ge}..{bound.le}" if bound else "an integer")
         elif get_origin(base) is list:
             words.append(f"a list of: {_describe_allowed_values(get_args(base)[0])}")
+        elif bound and bound.pattern:
+            words.append(bound.description)
         else:
             words.append("a string that is not empty" if bound else "a string")
     return " or ".join(words)

@@ -74,6 +74,16 @@ def test_not_toml_says_the_line() -> None:
     assert line.startswith("node.toml: not TOML: ") and "line 2" in line
 
 
+def test_a_value_without_quotes_gets_a_hint() -> None:
+    (line,) = problems("[cpu]\nworkers = 2\ncores = 0-1  # both\n")
+    assert line.endswith('did you mean cores = "0-1"?')
+
+
+def test_a_refused_name_is_told_its_alphabet() -> None:
+    (line,) = problems('[node]\nzone = "\uff41"')
+    assert "expected up to 63 ASCII letters, digits" in line
+
+
 def test_words_about_the_environment_and_flags() -> None:
     env = {"NODEDB_CLIENTS_PROT": "1", "NODEDB_CPU_NUMA": "maybe"}
     found = problems("", env, {"clients": {"port": "x"}})
