@@ -26,6 +26,7 @@
       if (value >= size) return short(value / (unit === "k" ? 1e3 : size)) + " " + unit;
     return value >= 100 || Number.isInteger(value) ? Math.round(value).toLocaleString("en") : value.toFixed(1);
   }
+  const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
   const short = (value) => (value >= 100 ? value.toFixed(0) : value >= 10 ? value.toFixed(1) : value.toFixed(2));
 
   function bytes(value) {
@@ -156,8 +157,8 @@
       ["commands/s", count(rate), errors ? `${count(errors)} errors/s` : `${count(writes)} writes/s`, rate],
       ["latency p99", time(slowest), `p50 ${time(most(recent, (one) => one.command_us_p50))}`, slowest],
       ["log sync p99", time(sync), `log ${bytes(log)}/s`, sync],
-      ["clients", count(clients), `of ${workers.length} worker${workers.length > 1 ? "s" : ""}`, clients],
-      ["memory", bytes(memory), `${count(sum(workers, (worker) => worker.rows))} rows`, memory],
+      ["clients", count(clients), `at ${counted(workers.length, "worker")}`, clients],
+      ["memory", bytes(memory), counted(sum(workers, (worker) => worker.rows), "row"), memory],
       ["CPU", earlier ? `${cpu.toFixed(0)} %` : "–", "of one core", earlier && cpu],
       ["disk free", bytes(now.disk_free_bytes), `of ${bytes(now.disk_size_bytes)}`, now.disk_free_bytes],
     ];
@@ -206,7 +207,7 @@
     byId("legend").append(
       "Commands per second:",
       ...["idle", "to 10", "to 100", "to 1,000", "to 10,000", "more"].flatMap((text, at) => key(`cell h${at}`, text)),
-      ...key("cell stuck", "stuck"),
+      ...key("cell stuck", several ? "stuck or unreachable" : "stuck"),
       ...(several ? [...key("cell follows", "follower"), ". For other nodes: log entries per second."] : []),
     );
   }
@@ -246,7 +247,7 @@
 
   function about(node, now) {
     if (!node.number) return `${node.clients} · ${now.groups} groups`;
-    const parts = [node.clients, `leads ${node.led} groups`];
+    const parts = [node.clients, `leads ${counted(node.led, "group")}`];
     if (node.zone) parts.unshift(`zone ${node.zone}`);
     if (node.liveness && node.liveness !== "alive")
       parts.push(`${node.liveness.toUpperCase()} for ${span(node.liveness_seconds)}`);
@@ -260,6 +261,8 @@
   }
 
   const leads = (replica, node) => (node.here ? replica.role === "leader" : replica.leader === node.number);
+
+  const isUnreachable = (node) => !node.here && !node.reached && !node.indirect;
 
   function busy(replica, node) {
     if (!leads(replica, node)) return 0;
@@ -275,7 +278,7 @@
     replicas.forEach((replica, at) => {
       const cell = shown[at];
       let style = leads(replica, node) ? `cell h${heat(busy(replica, node))}` : "cell follows";
-      if (replica.reason && node.here) style = "cell stuck";
+      if ((replica.reason && node.here) || isUnreachable(node)) style = "cell stuck";
       if (chosen && chosen.node === node.number && chosen.group === replica.group) style += " chosen";
       say(cell, String(replica.group));
       name(cell, style);

@@ -68,12 +68,18 @@ def headline_step(result: Result) -> RateStepResult:
     return max(result.steps, key=lambda step: (step.per_second == result.knee, step.per_second))
 
 
+def format_rate(step: Step) -> str:
+    """Names a step by its rate, and also by the offered one if that differs."""
+    reached, offered = f"{step.per_second:,.0f}", f"{step.offered or step.per_second:,.0f}"
+    return f"{reached} requests/s" + (f" of {offered} offered" if offered != reached else "")
+
+
 def summary_sentences(result: Result) -> Iterator[str]:
     """The test's conclusions, in a sentence each."""
     if result.knee is not None:
         yield f"It keeps up with {result.knee:,.0f} requests a second: this is the knee."
     if (fastest := max(result.steps, key=lambda step: step.per_second, default=None)) and fastest.waits:
-        yield f"At {fastest.per_second:,.0f} requests/s, {format_waits(fastest)}."
+        yield f"At {format_rate(fastest)}, {format_waits(fastest)}."
     if result.verified is not None:
         found = result.verified
         if found.wrong:
@@ -84,7 +90,7 @@ def summary_sentences(result: Result) -> Iterator[str]:
         if found.unread:
             yield f"{found.unread:,} keys could not be read."
     for step in result.steps:
-        yield from (f"At {step.offered or step.per_second:,.0f} requests/s, {text}." for text in step_warnings(step))
+        yield from (f"At {format_rate(step)}, {text}." for text in step_warnings(step))
 
 
 def render_card(inner: str) -> str:
