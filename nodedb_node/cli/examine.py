@@ -200,8 +200,8 @@ def check_memory(
     share = compute_worker_limits(allowed, process, workers, store)
     text = f"{available >> 20} MiB available"
     text += f"; each worker has {share.rows >> 20} for rows, {share.clients >> 20} for clients"
-    if workers * (share.rows + share.clients) > available:
-        text += f" (limits that divide the node's {(allowed or 0) >> 20} MiB, and are not reserved)"
+    if allowed and workers * (share.rows + share.clients) > available:
+        text += f" (limits that divide the node's {allowed >> 20} MiB, and are not reserved)"
     taken = least + workers * (share.rows - ROWS_BYTES_MIN)
     if taken > available:
         advice = "lower [store] memory_bytes_max, or give the node more memory: the system may kill it"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import os
+import ssl
 
 from nodedb_node.admin.token import NAME, read_token
 from nodedb_node.client import tls_context

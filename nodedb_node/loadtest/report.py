@@ -68,7 +68,7 @@ def headline_step(result: Result) -> RateStepResult:
     return max(result.steps, key=lambda step: (step.per_second == result.knee, step.per_second))
 
 
-def format_rate(step: Step) -> str:
+def format_rate(step: RateStepResult) -> str:
     """Names a step by its rate, and also by the offered one if that differs."""
     reached, offered = f"{step.per_second:,.0f}", f"{step.offered or step.per_second:,.0f}"
     return f"{reached} requests/s" + (f" of {offered} offered" if offered != reached else "")
