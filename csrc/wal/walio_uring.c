@@ -160,7 +160,8 @@ static void judge_disk_speed(struct uring_backend *u)
     const uint64_t now_us = nd_clock_us();
     if (now_us - u->submitted_us >= SLOW_WRITE_US)
         u->slow_until_us = now_us + SLOW_DISK_US;
-    u->is_disk_slow = now_us < u->slow_until_us;
+    /* Kernels before 5.6, which lack that feature, would refuse IOSQE_ASYNC. */
+    u->is_disk_slow = now_us < u->slow_until_us && (u->ring.features & IORING_FEAT_RW_CUR_POS);
 }
 
 static int uring_poll(void *self)
