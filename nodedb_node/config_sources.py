@@ -262,7 +262,7 @@ def _allowed_types(hint: Any) -> list[Any]:
     """The plain types, Literals and Annotated bounds that a hint allows."""
     if get_origin(hint) is Annotated:
         inner, *metas = get_args(hint)
-        bounds = [m for m in metas if m.ge is not None or m.min_length is not None]
+        bounds = [m for m in metas if m.ge is not None or m.min_length is not None or m.pattern]
         found = _allowed_types(inner)
         return [Annotated[m, bounds[0]] if bounds and get_origin(m) is not Annotated else m for m in found]
     if get_origin(hint) in (Union, UnionType):
