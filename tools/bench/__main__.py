@@ -33,14 +33,14 @@ from tools.bench import paired as paired_run
 from tools.bench import pauses as pause_run
 from tools.bench import profile as profile_run
 from tools.bench import ratios as ratio_run
-from tools.bench import report
+from tools.bench import real_size, report
 from tools.bench import scaling as scaling_run
 from tools.bench import snapshot as snapshot_run
 from tools.bench import sql as sql_run
 from tools.bench import startup as start_run
 from tools.bench import volume as volume_run
 from tools.bench.cells import BenchCommand, LoadSettings, Measurement
-from tools.bench.servers import NodeServer, RedisServer, Server, fill_keys
+from tools.bench.servers import NodeServer, RedisServer, Server, fill_keys, repository_root
 from tools.support.cluster import ROOT
 from tools.support.volume import unavailable
 
@@ -570,11 +570,30 @@ def memory(base: Path, json_path: Path | None, workers: int, keys: int) -> None:
 @click.option("--delay-us", default=1000, show_default=True, type=click.IntRange(1), help="A read of the slow disk.")
 @click.option("--only", multiple=True, type=click.Choice(large_run.PARTS), help="Repeat; default: all.")
 @click.option("--steady", type=click.FloatRange(0.01), metavar="MINUTES", help="Run a steady load instead.")
+@click.option("--keys", type=click.IntRange(real_size.PARTS), help="Fill a default node with so many instead.")
+@click.option("--value-bytes", default=1000, show_default=True, type=click.IntRange(12), help="With --keys.")
+@click.option("--checkout", type=click.Path(exists=True, path_type=Path), help="With --keys: run its build.")
 def large(
-    base: Path, budget_mib: int, seconds: float, delay_us: int, only: tuple[str, ...], steady: float | None
+    base: Path,
+    budget_mib: int,
+    seconds: float,
+    delay_us: int,
+    only: tuple[str, ...],
+    steady: float | None,
+    keys: int | None,
+    value_bytes: int,
+    checkout: Path | None,
 ) -> None:
     """Measures cold reads, absent keys, expiry and bytes written, with ten times as much data as memory. --steady exits
-    with 1 if memory or disk use grows while the live data stays constant. Needs 5 GB of disk."""
+    with 1 if memory or disk use grows while the live data stays constant. Needs 5 GB of disk. --keys measures the
+    writes of a node that fills up, a restart after a kill, a SCAN and a backup."""
+    if keys:
+        tree = checkout.resolve() if checkout else repository_root()
+        for line in real_size.measure(base / "real-size", tree, real_size.Rows(keys, value_bytes)):
+            click.echo(line)
+        return
+    if checkout:
+        raise click.UsageError("--checkout applies only with --keys")
     plan = large_run.RunSize(budget_mib, seconds, delay_us)
     if steady:
         sys.exit(not large_run.run_steady_load(base, plan, steady, click.echo))
