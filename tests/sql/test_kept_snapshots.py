@@ -6,8 +6,9 @@ from tests.sql.shards import Shards, record
 from workers.engines.sql.database import to_sql_error
 from workers.engines.sql.memory import columns
 from workers.engines.sql.memory.columns import scan_parts
+from workers.engines.sql.memory.kept_snapshots import KEPT_MAX
 from workers.engines.sql.schema.table import Column, Table
-from workers.engines.sql.wire import DUCKDB, Release, ShareSnapshot, TakeSnapshot
+from workers.engines.sql.wire import DUCKDB, Release, RenewSnapshot, ShareSnapshot, TakeSnapshot
 from workers.sidecar.link import Refused
 
 ALL_VSHARDS = b"\xff" * 128
@@ -63,3 +64,18 @@ def test_a_released_or_forgotten_snapshot_is_gone(shards):
     overwrite(shards, 1)
     with pytest.raises(Refused, match="was lost"):
         values_in(shards, 2)
+
+
+def test_a_snapshot_beyond_the_cap_waits_for_one_that_is_not_renewed(shards):
+    for number in range(1, KEPT_MAX + 1):
+        keep(shards, number)
+    with pytest.raises(Refused, match="1024 read-only transactions") as refused:
+        keep(shards, KEPT_MAX + 1)
+    assert to_sql_error(refused.value).code == "53200"
+    shards.now_ms += 4000
+    shards.shelves[0].handle_request(RenewSnapshot(7, 5000), ALL_VSHARDS)
+    shards.now_ms += 4000
+    keep(shards, KEPT_MAX + 1)
+    assert values_in(shards, 7) == {0}
+    with pytest.raises(Refused, match="was lost"):
+        values_in(shards, 8)

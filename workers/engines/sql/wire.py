@@ -425,6 +425,13 @@ class TakeSnapshot(Struct, frozen=True, tag="hold"):
     is_kept: bool = False  # for all queries of a transaction, which read it through ShareSnapshot (apply level 14)
 
 
+class RenewSnapshot(Struct, frozen=True, tag="renew"):
+    """Keep a transaction's snapshot for this long from now (apply level 14). Reply: null."""
+
+    moment: int
+    keep_ms: int
+
+
 class ShareSnapshot(Struct, frozen=True, tag="share"):
     """Give one query these tables of a transaction's snapshot (apply level 14). Reply: RowCounts."""
 
@@ -513,7 +520,7 @@ class FetchByKey(Struct, frozen=True, tag="pick"):
     columns: list[int]  # column positions
 
 
-Question = TakeSnapshot | ShareSnapshot | Scan | Fragment | AddRows | Release | FetchByKey
+Question = TakeSnapshot | ShareSnapshot | RenewSnapshot | Scan | Fragment | AddRows | Release | FetchByKey
 
 
 # ---- between workers ----

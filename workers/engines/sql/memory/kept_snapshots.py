@@ -53,6 +53,10 @@ class KeptSnapshots:
             raise Refused(OUT_OF_MEMORY)
         return kept.snapshot
 
+    def renew(self, number: int, until_ms: int) -> None:
+        if kept := self._kept.get(number):
+            kept.until_ms = until_ms
+
     def release(self, number: int) -> None:
         if self._kept.pop(number, None):
             self._sizes.clear()

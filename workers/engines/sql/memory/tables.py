@@ -38,6 +38,7 @@ from workers.engines.sql.wire import (
     FetchByKey,
     Piece,
     Release,
+    RenewSnapshot,
     RowCounts,
     ShareSnapshot,
     TableStats,
@@ -199,7 +200,7 @@ class TableCache:
         held.is_full, held.is_reloading = False, True
 
     def handle_request(
-        self, question: TakeSnapshot | ShareSnapshot | AddRows | Release | FetchByKey, vshards: bytes
+        self, question: TakeSnapshot | ShareSnapshot | RenewSnapshot | AddRows | Release | FetchByKey, vshards: bytes
     ) -> RowCounts | list[int] | Piece | None:
         """Raises Refused."""
         match question:
@@ -211,6 +212,9 @@ class TableCache:
                 tables = {number: kept.tables[number] for number in numbers}
                 self._add_snapshot(moment, Snapshot(tables, kept.vshards, self._now_ms() + keep_ms, dialect))
                 return _count_rows([tables[number] for number in numbers])
+            case RenewSnapshot(moment, keep_ms):
+                self._kept.renew(moment, self._now_ms() + keep_ms)
+                return None
             case AddRows(moment, table, data):
                 added = self.snapshot_rows(moment).tables.setdefault(table.number, TableRows(table, []))
                 added.parts.extend([MaskedRows(deserialize_table(data), None)] if data else [])

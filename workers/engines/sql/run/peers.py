@@ -28,6 +28,7 @@ from workers.engines.sql.wire import (
     Piece,
     Place,
     Release,
+    RenewSnapshot,
     RowCounts,
     Scan,
     Series,
@@ -102,6 +103,10 @@ class QueryParticipants:
         """Takes snapshots for the queries of a transaction. Raises Refused."""
         question = TakeSnapshot(self.moment, [*tables], keep_ms, ENGINE, is_kept=True)
         self._note_snapshots(tables, await self._gather_replies(question, [], tables))
+
+    async def renew_snapshots(self, keep_ms: int) -> None:
+        """Prolongs the snapshots of a transaction. Raises Refused."""
+        await self._gather_replies(RenewSnapshot(self.moment, keep_ms), self.places)
 
     async def share_snapshots(
         self, holders: QueryParticipants, tables: Sequence[int], keep_ms: int, dialect: Dialect

@@ -3,18 +3,20 @@
 Until its first scan, the transaction reads by index, with marks like any other. It then takes a snapshot of all tables
 that its user may read. If the earlier reads still hold afterwards, they belong to the same state, and all later queries
 read only that snapshot. The samples of time series are in no snapshot, so they must keep the marks from before it.
+
+The processes hold the snapshot under a lease, so that it does not outlive a session whose node has failed.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 
 from nodedb_node.membership import levels
 from workers.engines.sql.database import NotInMemory, to_sql_error
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.run.exchange import STREAM_LIFE_MS
-from workers.engines.sql.run.execute import KEPT_MS
 from workers.engines.sql.run.peers import QueryParticipants
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.state import SessionState, SnapshotUse
@@ -25,9 +27,11 @@ from workers.engines.sql.wire import Visible
 from workers.sidecar.link import Refused
 
 AGE_MAX_MS = STREAM_LIFE_MS
+LEASE_MS = 60_000
+RENEWAL_S = 15.0
 TOO_OLD = "72000", f"snapshot too old: a transaction can keep it for {AGE_MAX_MS // 60_000} minutes"
 OUT_OF_MEMORY = "53200"
-_releases = set[asyncio.Task[None]]()  # the loop holds its tasks only weakly
+_leases = set[asyncio.Task[None]]()  # the loop holds its tasks only weakly
 
 
 class ReadOnlySnapshot:
@@ -42,6 +46,7 @@ class ReadOnlySnapshot:
         self._tables = dict[int, Table]()
         self._series_marks = Marks()
         self._until_s = 0.0
+        self._has_ended = asyncio.Event()
         self._is_impossible = False  # the tables do not fit into memory
 
     @property
@@ -67,13 +72,17 @@ class ReadOnlySnapshot:
         marks = await state.transaction.keys.watch_key_versions(_series_watch_names(tables))
         holders = QueryParticipants(state.node.home)
         until_s = asyncio.get_running_loop().time() + AGE_MAX_MS / 1000
+        has_ended = asyncio.Event()
+        lease = asyncio.create_task(_hold(holders, until_s, has_ended))
+        _leases.add(lease)
+        lease.add_done_callback(_leases.discard)
         try:
-            await limit.exclude(lambda: holders.keep_snapshots(in_memory, AGE_MAX_MS + KEPT_MS))
+            await limit.exclude(lambda: holders.keep_snapshots(in_memory, LEASE_MS))
             state.check_definitions_held(tables)
             if state.transaction.has_read:
                 await state.transaction.verify_reads()
         except BaseException as error:
-            _release(holders)
+            has_ended.set()
             if not isinstance(error, Refused):
                 raise
             refusal = to_sql_error(error)
@@ -85,6 +94,7 @@ class ReadOnlySnapshot:
             self._tables = {table.number: table for table in tables}
             self._series_marks = marks
             self._until_s = until_s
+            self._has_ended = has_ended
         state.transaction.at_end = self._end
 
     async def _unclaimed_tables(self, needed: Collection[Table]) -> list[Table]:
@@ -104,9 +114,9 @@ class ReadOnlySnapshot:
 
     def require_tables(self, tables: Iterable[Table]) -> None:
         """Raises unless a query can read these tables from the snapshot."""
-        if asyncio.get_running_loop().time() > self._until_s:
-            raise SqlError(*TOO_OLD)
         for table in tables:
+            if asyncio.get_running_loop().time() > self._until_s:
+                raise SqlError(*TOO_OLD)
             kept = self._tables.get(table.number)
             if kept is None or kept.layout != table.layout:
                 raise ReadsInvalidated(f'table "{table.name}" was created or changed after the snapshot was begun')
@@ -118,8 +128,7 @@ class ReadOnlySnapshot:
             raise ReadsInvalidated
 
     def _end(self) -> None:
-        if self.holders is not None:
-            _release(self.holders)
+        self._has_ended.set()
         self._forget()
 
 
@@ -131,7 +140,12 @@ def _series_watch_names(tables: Iterable[Table]) -> set[bytes]:
     return {name for table in tables if not table.is_kept_in_memory for name in watch_names_for_prefix(table.prefix)}
 
 
-def _release(holders: QueryParticipants) -> None:
-    task = asyncio.create_task(holders.release_snapshots())
-    _releases.add(task)
-    task.add_done_callback(_releases.discard)
+async def _hold(holders: QueryParticipants, until_s: float, has_ended: asyncio.Event) -> None:
+    """Renews the lease until the transaction ends or the snapshot is too old, and then releases the snapshot."""
+    while not has_ended.is_set() and asyncio.get_running_loop().time() < until_s:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(has_ended.wait(), RENEWAL_S)
+        if holders.places and not has_ended.is_set():
+            with suppress(Refused, TimeoutError):  # the next query reports a lost part
+                await asyncio.wait_for(holders.renew_snapshots(LEASE_MS), RENEWAL_S)
+    await holders.release_snapshots()
