@@ -1,11 +1,12 @@
 """A READ ONLY transaction above READ COMMITTED reads one snapshot beside writers."""
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
-from tests.process.node import PATIENT, Node
+from tests.process.node import PATIENT, REPLY_S, Node, wait_for
 from tests.process.test_postgresql import connected
 
 pytestmark = pytest.mark.process
@@ -100,6 +101,21 @@ def test_open_ddl_holds_up_no_report_on_other_tables_and_shows_no_rows(reader, w
     writer.execute("ROLLBACK")
     with pytest.raises(psycopg.errors.SerializationFailure):
         reader.execute("SELECT sum(cents) FROM safes")
+
+
+@pytest.mark.parametrize("change", ["ALTER TABLE safes DROP cents", "ALTER TABLE safes ADD note text"])
+def test_deferrable_waits_for_open_ddl_on_any_table(node, reader, writer, change):
+    writer.execute(f"BEGIN; {change}")
+    reader.execute(f"{REPORT}, DEFERRABLE")
+    with ThreadPoolExecutor() as threads, connected(node) as observer:
+        total = threads.submit(value, reader, "SELECT sum(cents) FROM tills")
+        blockers = f"SELECT pg_blocking_pids({reader.info.backend_pid})"
+        try:
+            wait_for(lambda: value(observer, blockers) == [writer.info.backend_pid], "the report to wait", REPLY_S)
+        finally:
+            writer.execute("ROLLBACK")
+        assert total.result() == 5000
+    assert value(reader, "SELECT sum(cents) FROM safes") == 5000
 
 
 def test_time_series_must_not_have_changed_since_the_snapshot(node, reader, writer):

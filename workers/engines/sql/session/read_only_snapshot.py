@@ -100,13 +100,12 @@ class ReadOnlySnapshot:
     async def _unclaimed_tables(self, needed: Collection[Table]) -> list[Table]:
         """A table that another transaction has claimed may hold uncommitted rows. Only DEFERRABLE waits for all."""
         state = self._state
-        if state.snapshot_use is SnapshotUse.AT_FIRST_READ:
-            return [table for table in (await state.visible_tables()).tables if table.is_table]
         visible = await state.node.visible_tables(state.user, None, 0)
         tables = [table for table in visible.tables if table.is_table]
         if not visible.blocks:
             return tables
-        await state.visible_tables(frozenset(table.name.lower() for table in needed))
+        awaited = tables if state.snapshot_use is SnapshotUse.AT_FIRST_READ else needed
+        await state.visible_tables(frozenset(table.name.lower() for table in awaited))
         return [table for table in tables if _is_unclaimed(table, await self._look_up(table))]
 
     async def _look_up(self, table: Table) -> Visible:
