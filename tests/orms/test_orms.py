@@ -78,3 +78,11 @@ def test_a_dump_goes_from_postgresql_to_a_node_and_back(ports: tuple[int, int], 
     dump(node)
     psql(real, "--command", 'DROP TABLE "Orders", people; DROP SEQUENCE tickets; DROP TYPE mood', "--file", "dump.sql")
     assert dump(real) == original
+
+    drop = 'DROP TABLE "Orders", people; DROP SEQUENCE tickets; DROP TYPE mood'
+    run([programs() / "pg_dump", "--format=custom", "--file", "archive"], real, tmp_path)
+    psql(node, "--command", drop)
+    run([programs() / "pg_restore", "--no-owner", "--exit-on-error", "--dbname=", "archive"], node, tmp_path)
+    run([programs() / "pg_dump", "--no-owner", "--inserts", "--file", "inserts.sql"], node, tmp_path)
+    psql(real, "--command", drop, "--file", "inserts.sql")
+    assert dump(real) == original

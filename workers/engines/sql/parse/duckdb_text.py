@@ -86,6 +86,8 @@ def _respell_nodes(statement: Statement) -> Iterator[Edit]:
                 yield _replace(sign, SPELLINGS[sign.text])
             case {"typeName": {"location": start} as kind} if start >= 0:
                 yield from _respell_type(statement, kind)
+            case {"relname": _, "location": start} if word(index_at(start) - 1) == "ONLY":  # no table has children
+                yield _replace(tokens[index_at(start) - 1], "")
 
 
 def _respell_quantified_like(statement: Statement, node: Tree, sign: str) -> Iterator[Edit]:

@@ -231,6 +231,8 @@ class CopyInBuffer:
     def _complete_batches(self) -> Iterator[list[Row]]:
         for row in (self._binary or self._form).take_rows(self._data):
             self._line += 1
+            if self._ended and row in ([""], [None]):  # the archives of pg_dump have empty lines there
+                continue
             if self._ended:
                 raise SqlError("22P04", f"row {self._line} follows the end-of-data marker")
             if row is None or (self._line == 1 and self._form.header):
