@@ -29,6 +29,7 @@ SAMPLES = {  # by family: a type, an ordinary value, and others
     "uuid": ("uuid", "A0EEBC999C0B4EF8BB6D6BB9BD380A11"),
     "date": ("date", "2024-01-31", "2000-02-29", "1969-12-31"),
     "time": ("time", "10:20:30.5", "00:00"),
+    "timetz": ("timetz", "10:20:30.5+02", "2020-05-26 13:30:25.575401-04:30"),
     "timestamp": ("timestamp", "2024-01-31 10:20:30.25", "1969-12-31 23:59:59.5", "2000-03-26"),
     "timestamptz": ("timestamptz", "2024-03-30 23:20:30.25+00", "2024-04-02 00:00+02"),
     "interval": ("interval", "1 day", "14 months 3 hours", "-90 minutes"),

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 
 from tests.sql.shards import DB
-from workers.engines.sql.database import connect, fetch_typed_result, to_sql_error
+from workers.engines.sql.database import bind_read_only, connect, fetch_typed_result, to_sql_error
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext
 from workers.engines.sql.rewrite.statement import prepare_query
@@ -28,7 +28,7 @@ def first_row(text: str, is_stored: bool = False) -> str:
         cursor.register("t", TABLE)
         try:
             query = prepare_query(cursor, f"SELECT {text}", (), Dialect(True), context)
-            rows = query.with_client_column_names(fetch_typed_result(cursor.sql(query.text)))
+            rows = query.with_client_column_names(fetch_typed_result(bind_read_only(cursor, query.text)))
             return "|".join(str(encode_column(one.chunk(0), False).cast("string")[0]) for one in rows.columns)
         except (SqlError, duckdb.Error, OSError) as error:
             return to_sql_error(error).code
@@ -50,6 +50,38 @@ def first_row(text: str, is_stored: bool = False) -> str:
         ("""string_agg(value::text, '') FROM json_each('{"a": 1 , "b": 2e999, "a": 3}')""", "12e9993"),
         (r"string_agg(x, ',') FROM unnest(ARRAY['\xff'::bytea, 'A']) x", r"\xff2c41"),
         ("'90'::interval minute, interval '1:02:03'::interval hour", "01:30:00|01:00:00"),
+        (
+            "interval '1 day' AS a, interval '2562046 hours' AS a, ARRAY[interval '1 hour']",
+            "1 day|2562046:00:00|{01:00:00}",
+        ),
+        ("interval '1 hour' * 3000000", "22008"),
+        ("(interval '1 hour' * -3000000)::text", "22008"),
+        ("ARRAY[make_interval(secs := 7e12)]", "22008"),
+        ("timestamp '2000-01-01' + interval '3000000 hours'", "2342-03-29 00:00:00"),
+        ("round(4.5e400)", "22003"),
+        ("1 - 1.5e-400", "22003"),
+        ("0e-400, 1e308", "0|1e+308"),
+        (
+            "extract(hour FROM x), extract(epoch FROM x) FROM (SELECT timetz '2020-05-26 13:30:25.5-04' AS x) v",
+            "13|63025.500000",
+        ),
+        ("var_pop('inf'::float8), stddev_pop('nan'::float4), var_pop(1), var_pop(NULL::int)", "NaN|NaN|0|None"),
+        (
+            r"""json_strip_nulls('{"b": [1.50, null, {"c": null}], "a": "\u0041", "n": null}')""",
+            '{"b":[1.50,null,{}],"a":"A"}',
+        ),
+        ("generate_series(1, 3) FROM t ORDER BY id, generate_series(1, 3) DESC", "3"),
+        ("count(*) FROM (SELECT id FROM t ORDER BY generate_series(1, 3)) v", "3"),
+        ("id FROM ONLY t", "1"),
+        ("ROW() IS NULL, ROW() IS NOT NULL", "t|t"),
+        ("to_date('69', 'YY'), to_date('70', 'YY'), to_date('1969', 'YYYY')", "2069-01-01|1970-01-01|1969-01-01"),
+        ("'[1,]'::json", "22P02"),
+        ("'NaN'::json", "22P02"),
+        (
+            """to_json(ARRAY[json '{"a": 1}', NULL]), to_json('{}'::json[]), to_json(NULL::json[])""",
+            '[{"a": 1},null]|[]|None',
+        ),
+        ("s FROM repeat('ab', 2) s", "0A000"),
         ("(SELECT own FROM (SELECT 7 AS id) x, (SELECT id AS own) y) FROM t", "1"),
         ("(SELECT own FROM (SELECT 7 AS id) t, (SELECT id AS own) y) FROM t", "0A000"),
     ],
@@ -72,6 +104,7 @@ def test_what_a_query_may_not_use_still_works_in_a_stored_expression(text: str, 
         ("key, value FROM json_each('[5]')", "0|5"),
         ("""fullkey, e.type FROM json_each('{"a": true}') e""", "$.a|BOOLEAN"),
         ("* FROM json_each({'a': 1})", "a|1"),
+        ("count(*) FROM repeat(7, 3)", "3"),
         ("own FROM t, (SELECT id AS own) y", "1"),
         ("'0044-03-15 (BC)'::date", "0044-03-15 BC"),
     ],

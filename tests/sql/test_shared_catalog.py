@@ -88,6 +88,8 @@ def test_edge_values_give_postgresql_s_result_or_an_error(witness, cursor):  # n
     names = {name for (name,) in cursor.sql("SELECT function_name FROM duckdb_functions()").fetchall()}
     names |= {signature.name for signature in ALL_SIGNATURES} | FURTHER_NAMES
     overloads = shared_overloads(witness, [name for name in names if not UNREPEATABLE.fullmatch(name)])
+    sources = cursor.sql("SELECT function_name FROM duckdb_functions() WHERE function_type LIKE 'table%'").fetchall()
+    overloads += [one._replace(kind="set") for one in overloads if one.kind == "f" and (one.name,) in sources]
     selection = os.environ.get("SQL_NAMES", "")
     compared = 0
     differing = {}

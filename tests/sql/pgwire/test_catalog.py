@@ -82,6 +82,15 @@ def test_the_catalog_answers_what_clients_ask(ask) -> None:
         assert ask(text) == wanted, text
 
 
+@pytest.mark.parametrize(
+    ("call", "code"), [("pg_export_snapshot()", "0A000"), ("'\\101'::\"char\"", "0A000"), ("'one'::xid", "22P02")]
+)
+def test_what_would_get_another_meaning_is_refused(ask, call, code) -> None:
+    with pytest.raises(SqlError) as error:
+        ask(f"SELECT {call}")
+    assert error.value.code == code
+
+
 def test_a_ping_needs_no_definitions() -> None:
     assert not any(needs_definitions(parse(f"SELECT {one}")) for one in ("1", "version(), now()::date"))
     assert all(needs_definitions(parse(f"SELECT {one}")) for one in ("'a'::mood", "to_regclass('t')", "(TABLE t)"))

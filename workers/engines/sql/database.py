@@ -12,7 +12,7 @@ import duckdb
 import pyarrow as pa
 
 from workers.engines.sql.errors import CANCELLED, NOT_BOOLEAN, SqlError
-from workers.engines.sql.parse.scanner import quote_literal
+from workers.engines.sql.parse.scanner import quote_identifier, quote_literal
 from workers.engines.sql.values.result_types import extension_types, with_declared_types
 from workers.engines.sql.wire import Dialect
 from workers.sidecar.link import Refused
@@ -26,6 +26,12 @@ ENGINE = f"fragments 9, duckdb {duckdb.__version__}"
 POSTGRES = {"integer_division": "true", "ieee_floating_point_ops": "false", "default_null_order": "'postgres'"}
 # The default zone must not depend on where the node runs. Only `connect` changes the settings that stay unlocked.
 LOCK = f"SET GLOBAL TimeZone = 'UTC'; SET allowed_configs = {['TimeZone', *POSTGRES]}; SET lock_configuration = true"
+LONG_INTERVAL = "error('SQLSTATE 22008: an interval with more than 2562046 hours is not supported')"
+CHECKED_INTERVAL = f"CASE WHEN abs(hour({{0}})) > 2562046 THEN {LONG_INTERVAL} ELSE {{0}} END"
+INTERVAL_CHECKS = {
+    "INTERVAL": CHECKED_INTERVAL,
+    "INTERVAL[]": f"list_transform({{0}}, lambda element: {CHECKED_INTERVAL.format('element')})",
+}
 JSONB = "CREATE TYPE jsonb AS JSON"
 READ_ONLY = "0A000", "a query is read-only: only statements that begin with INSERT, UPDATE or DELETE write"
 UNDERFLOW = "a product of numerics is too small for its scale"
@@ -141,7 +147,18 @@ def bind_read_only(cursor: duckdb.DuckDBPyConnection, text: str) -> Any:
     found = cursor.sql(text)
     if found is None:
         raise SqlError(*READ_ONLY)
-    return found
+    return _with_checked_intervals(found)
+
+
+def _with_checked_intervals(relation: Any) -> Any:
+    """Arrow counts an interval's time in nanoseconds, and duckdb lets that count wrap around."""
+    checks = [INTERVAL_CHECKS.get(str(kind), "{0}") for kind in relation.types]
+    if {*checks} == {"{0}"}:
+        return relation
+    columns = enumerate(zip(checks, relation.columns, strict=True), 1)
+    return relation.project(
+        ", ".join(f"{check.format(f'#{place}')} AS {quote_identifier(name)}" for place, (check, name) in columns)
+    )
 
 
 def fetch_typed_result(relation: Any) -> pa.Table:

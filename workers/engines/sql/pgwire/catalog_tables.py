@@ -287,6 +287,7 @@ pg_blocking_pids(x) AS CASE WHEN x IS NOT NULL THEN coalesce(fact('blockers', x:
 pg_is_in_recovery() AS fact('node', 'is_mirror')::BOOLEAN;
 pg_is_wal_replay_paused() AS false;
 pg_postmaster_start_time() AS to_timestamp(fact('node', 'started_ms')::DOUBLE / 1000);
+pg_export_snapshot() AS error('SQLSTATE 0A000: pg_export_snapshot is not supported: run pg_dump without --jobs');
 pg_my_temp_schema() AS 0;
 pg_is_other_temp_schema(x) AS false;
 inet_server_addr() AS fact('connection', 'server_host');
@@ -296,13 +297,15 @@ inet_client_port() AS fact('connection', 'client_port')::INTEGER;
 txid_current() AS getvariable('transaction_id')::BIGINT;
 array_lower(a, n) AS CASE WHEN len(a) > 0 THEN 1 END;
 array_upper(a, n) AS CASE WHEN len(a) > 0 THEN len(a) END;
-parse_ident(x) AS string_split(replace(x, '"', ''), '.');
+parse_ident(x) AS list_transform(regexp_extract_all(x, '"(?:[^"]|"")*"|[^[:space:]."]+'),
+  lambda part: CASE WHEN part[1] = '"' THEN replace(part[2:-2], '""', '"') ELSE lower(part) END);
 _pg_expandarray(a) AS unnest(list_transform(a, lambda value, place: {'x': value, 'n': place}));
 pg_get_keywords() AS TABLE SELECT keyword_name AS word, upper(keyword_category[1]) AS catcode, keyword_category AS
   catdesc FROM duckdb_keywords();
 quote_ident(x) AS CASE WHEN regexp_full_match(x, '[a-z_][a-z0-9_$]*') THEN x ELSE '"' || replace(x, '"', '""') ||
   '"' END;
-quote_literal(x) AS '''' || replace(x, '''', '''''') || '''';
+quote_literal(x) AS CASE WHEN contains(x, chr(92)) THEN 'E''' ELSE '''' END ||
+  replace(replace(x, '''', ''''''), chr(92), chr(92) || chr(92)) || '''';
 regclass(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(_id) FROM (SELECT oid, relname FROM pg.pg_class)
   _(_id, _name) WHERE lower(_name) = last_name(x)));
 class_name(x) AS coalesce((SELECT min(quote_ident(_name)) FROM (SELECT oid, relname FROM pg.pg_class) _(_id, _name)

@@ -225,6 +225,14 @@ def _object_lookup_node(kind: str, value: Tree, is_shown: bool) -> Tree:
     return _call_node(NAME_OF[kind], found) if is_shown else found
 
 
+def _check_constant(text: str, kind: str) -> None:
+    """These types become texts, so a constant must be written as PostgreSQL would print it."""
+    if kind == "char" and len(text.encode()) > 1:
+        raise SqlError("0A000", 'a cast of several bytes to "char" is not supported', "cast to char(1) or to text")
+    if kind == "xid" and not text.isdecimal():
+        raise SqlError("22P02", f'invalid input syntax for type xid: "{text[:64]}"')
+
+
 def _rewrite_cast(cast: Tree, is_shown: bool) -> Tree | None:
     kind, target = _cast_type_name(cast), cast["typeName"]
     if kind in NAME_OF and "arrayBounds" not in target:
@@ -233,6 +241,8 @@ def _rewrite_cast(cast: Tree, is_shown: bool) -> Tree | None:
         return dict(cast["arg"])
     if kind == "varchar" and "typmods" in target and "arrayBounds" in target:
         raise SqlError("0A000", "a cast to varchar(n)[] is not supported", "cast to text[]")
+    if "arrayBounds" not in target and (constant := cast["arg"].get("A_Const", {}).get("sval")) is not None:
+        _check_constant(constant.get("sval", ""), kind)
     if kind in (*TYPES, "text", "json", "jsonb", "date", "uuid", "bytea"):  # the printer would keep their schema
         target["names"] = _name_nodes(TYPES.get(kind, kind))
     return None

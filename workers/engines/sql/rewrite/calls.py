@@ -45,6 +45,7 @@ from workers.engines.sql.rewrite.sql_type import (
     decimal_type,
     enum_type,
 )
+from workers.engines.sql.schema.column_types import json_value
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 
 CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
@@ -62,6 +63,11 @@ def _cast_with_modifiers(text: Node, name: str, modifiers: list[str]) -> Node:
         raise SqlError("22023", f"the length of char must be between 1 and {CHARS_MAX}")
     value = fill_template("rtrim(left(x, y), ' ')", x=text, y=integer_node(int(length)))
     return value | {BOUND: SqlType(BPCHAR.base, length), TRIMMED: True}
+
+
+def _check_json(text: str) -> None:
+    """duckdb would accept NaN and trailing commas."""
+    json_value(text)
 
 
 class CallRewriter:
@@ -143,6 +149,8 @@ class CallRewriter:
             return _cast_with_modifiers(
                 text, name, [str(one.get("literal", {}).get("text")) for one in target["children"]]
             )
+        if name == "json" and element is target and own == UNTYPED and not (self.is_stored or node["try_cast"]):
+            inspect_constant(value, _check_json)
         if name == "inet":
             return self._cast_to_inet(value, INET if element is target else INET.array)
         if name in self._enums:

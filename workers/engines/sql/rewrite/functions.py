@@ -11,6 +11,7 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
+from workers.engines.sql.database import CHECKED_INTERVAL
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.syntax_tree import (
     Node,
@@ -104,7 +105,12 @@ NUMBER_FORMAT = re.compile(r"(?:FM)?S?([09,G]*)(?:[.D]([09]*))?", re.IGNORECASE)
 
 TRUTHS = dict.fromkeys(("t", "true", "y", "yes", "on", "1"), "t") | dict.fromkeys(("no", "off", "n", "0"), "f")
 INTERVAL_TEXT = "{} months {} days {} microseconds"
-PRINTED = {"float4_text": "FLOAT", "float8_text": "DOUBLE", "interval_text": "INTERVAL", "texts_text": "VARCHAR[]"}
+PRINTED = {
+    "float4_text": "FLOAT",
+    "float8_text": "DOUBLE",
+    "short_interval_text": "INTERVAL",
+    "texts_text": "VARCHAR[]",
+}
 
 
 def register_functions(db: duckdb.DuckDBPyConnection) -> None:
@@ -117,6 +123,7 @@ def register_functions(db: duckdb.DuckDBPyConnection) -> None:
     create("match_batch", patterns.match_batch, ["VARCHAR", "VARCHAR"], return_type="BOOLEAN", null_handling="default")
     for name, kind in PRINTED.items():
         create(name, lambda values: pa.array(column_values_as_text(values), pa.string()), [kind])
+    db.execute(f"CREATE MACRO interval_text(x) AS short_interval_text({CHECKED_INTERVAL.format('x')})")
     db.execute(f"{MACROS}; {REGEXP_MACROS}")
 
 

@@ -44,6 +44,8 @@ TIME = f"to_json({ISO_TIME})"
 TRIMMED = "rtrim(rtrim(x::VARCHAR, '0'), '.')"
 AS_JSON = {Family.NUMERIC: "x", Family.FLOAT: FLOAT, Family.INTERVAL: "to_json(interval_text(x))"}
 AS_JSON |= {Family.BYTEA: r"to_json('\x' || lower(hex(x)))", Family.DATE: "to_json(replace(x::VARCHAR, '(BC)', 'BC'))"}
+JSON_ELEMENTS = """'[' || CASE WHEN len(x) = 0 THEN ''
+    ELSE array_to_string(list_transform(x, lambda element: coalesce(element::VARCHAR, 'null')), ',') END || ']'"""
 KEY = "CASE WHEN x IS NULL THEN error('SQLSTATE 22004: a key cannot be null') ELSE to_json(x::VARCHAR)::VARCHAR END"
 
 
@@ -122,6 +124,8 @@ class JsonBuilder:
         if kind.dimensions:
             if self._is_misprinted(kind):
                 raise SqlError("0A000", "an array with numerics, times or bytea cannot become JSON", "use json_agg")
+            if kind.element in (JSON, JSONB):
+                return fill_template(JSON_ELEMENTS, x=value)
         elif fields := self._fields(kind):
             members = [
                 _concat_node(to_json(string_node(name)), ":", self._element_text(field_of(value, place), own))

@@ -65,9 +65,21 @@ def _at_path(text: str, path: str) -> str | None:
     return part
 
 
+def _without_nulls(text: str) -> str:
+    """It drops the spaces and needless escapes of a valid text, but keeps the digits of numbers."""
+    if text.startswith("["):
+        return f"[{','.join(map(_without_nulls, _parts(text)))}]"
+    if text.startswith("{"):
+        parts = [*map(_without_nulls, _parts(text))]
+        members = zip(parts[::2], parts[1::2], strict=True)
+        return "{" + ",".join(f"{key}:{part}" for key, part in members if part != "null") + "}"
+    return json.dumps(json.loads(text), ensure_ascii=False) if text.startswith('"') else text
+
+
 OPERATIONS: dict[str, Callable[..., str | None]] = {
     "#>": _at_path,
     "#>>": lambda text, path: _as_text(_at_path(text, path)),
+    "strip_nulls": lambda text: _without_nulls(_checked(text)),
     "keys": lambda text: json.dumps([key for key, _ in _members(text, dict)]),
     "keys or positions": lambda text: json.dumps([key for key, _ in _members(text)]),
     "members": lambda text: json.dumps([part for _, part in _members(text)]),

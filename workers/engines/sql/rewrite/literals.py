@@ -35,6 +35,7 @@ ABBREVIATED = re.compile(rf" ({'|'.join(ABBREVIATIONS)})$", re.IGNORECASE)
 # duckdb wants the era in parentheses behind the date, and otherwise takes it for a time zone.
 BEFORE_CHRIST = re.compile(r"(?i)^(\s*\d+[-/]\d+[-/]\d\d?)([^(]{0,64}?) ?BC\b")
 ERA_AFTER_DATE = r"\1 (BC)\2"
+DATE_BEFORE_OFFSET = re.compile(r"^\s*\d{4}-\d\d?-\d\d?[ T](?=[\d:.]+[+-][\d:]+$)")
 SPACED_OFFSET = re.compile(r"(:\d\d(?:\.\d+)?) ([+-]\d\d(?::?\d\d)?)$")
 
 
@@ -47,6 +48,8 @@ def read_string(node: Node, kind: SqlType) -> Node:
             return cast_to(node, _exact_decimal_type(node))
         case Family.DATE | Family.TIME | Family.TIMESTAMP | Family.TIMESTAMPTZ:
             return convert_constant(node, _respell_time)
+        case Family.TIMETZ:  # with a date, duckdb would convert it to UTC
+            return convert_constant(node, partial(DATE_BEFORE_OFFSET.sub, ""))
         case Family.INTERVAL:
             return convert_constant(node, _respell_interval)
         case Family.BOOLEAN | Family.UUID | Family.JSONB | Family.INET:

@@ -6,6 +6,7 @@ Invariant: only quotients are rounded, to at least 16 places, and products of mo
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable
 from decimal import Decimal
@@ -37,6 +38,7 @@ from workers.engines.sql.rewrite.wide_numerics import PRODUCT, QUOTIENT
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 
 NUMBER = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d{1,4})?", re.ASCII)
+DIGITS = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 INTEGER_DIGITS = {"TINYINT": 3, "SMALLINT": 5, "INTEGER": 10, "BIGINT": 19, "HUGEINT": DIGITS_MAX}
 SHORT_DIGITS = 18  # duckdb multiplies two numerics up to this precision in 64 bits
 SCALE_MIN, SCALE_MAX = 16, 20  # the scale of a rounded result, unless an operand has more
@@ -65,6 +67,14 @@ def decimal_size_of_text(text: str) -> tuple[int, int]:
     if digits > DIGITS_MAX:
         raise SqlError("22003", f"numeric values have at most {DIGITS_MAX} digits")
     return DIGITS_MAX if digits > 9 else SHORT_DIGITS, scale  # with room for products
+
+
+def check_constant_range(node: Node) -> None:
+    """Raises SqlError for a number that duckdb would read as an infinite float, or as zero."""
+    text = node["literal"]["text"]
+    digits = DIGITS.fullmatch(text) if node["literal"]["kind"] in ("NUMERIC", "INTEGER") else None
+    if digits and (math.isinf(float(text)) or (digits[1].strip("0.") and not float(text))):
+        raise SqlError("22003", f"the number {text[:64]} is out of range")
 
 
 def exact_constant(node: Node) -> Node:

@@ -57,7 +57,12 @@ from workers.engines.sql.rewrite.element_order import ElementOrder
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
 from workers.engines.sql.rewrite.late_calls import postpone_calls
-from workers.engines.sql.rewrite.numeric_semantics import exact_constant, recursive_type, wide_common_type
+from workers.engines.sql.rewrite.numeric_semantics import (
+    check_constant_range,
+    exact_constant,
+    recursive_type,
+    wide_common_type,
+)
 from workers.engines.sql.rewrite.ordering import (
     has_own_order,
     rewrite_sort_keys,
@@ -191,7 +196,7 @@ class Rewriter:
         forms, counts = [(one["class"], one.get("function_name")) for one in items], Counter(names)
         is_translated = self._context.is_catalog and any(one.is_table for one in relations)  # not the client's names
         sources = [] if is_translated else result_sources(items, names, relations, _bare_names(_sort_keys(query)))
-        table_functions.expand_series(items)
+        table_functions.expand_series([*items, *_sort_keys(query)])
         _prefer_aliases_to_rows(query, relations)
         self._bind_parts(query | {"cte_map": None, "from_table": None}, scope.with_relations(relations))
         check_sort_names((name, (source, self._type_of(item))) for name, source, item in sources)
@@ -267,6 +272,8 @@ class Rewriter:
                 self._bind_parts(call := source["function"], scope)
                 if (name := call["function_name"].lower()) == "generate_series":
                     self.calls.rewrite_call(call, name, arguments_of(call))
+                if name == "repeat" and any(self._type_of(one).or_text == TEXT for one in arguments_of(call)[:1]):
+                    raise SqlError("0A000", "repeat of a text in FROM is not supported", "call it in a select list")
                 if rows := table_functions.as_subquery(source, self._binder):
                     source["alias"] = source["alias"] or name
                     replace_node(source, rows)
@@ -313,6 +320,8 @@ class Rewriter:
         if BOUND in node:
             return
         if node["class"] == "CONSTANT":
+            if not self.calls.is_stored:
+                check_constant_range(node)
             replace_node(node, exact_constant(node))
             return
         replace_node(node, expand_symmetric(node) or expand_row_comparison(node) or node)
@@ -351,6 +360,11 @@ class Rewriter:
                 return self.calls.rewrite_cast(node)
             case {"class": "COMPARISON" | "BETWEEN"} | {"type": "COMPARE_IN" | "COMPARE_NOT_IN"}:
                 self._compare(node["type"], [*child_expressions(node)])
+            case {
+                "type": "OPERATOR_IS_NULL" | "OPERATOR_IS_NOT_NULL",
+                "children": [{"function_name": "row", "arguments": []}],
+            }:
+                return fill_template("true") | {BOUND: BOOLEAN}  # both tests hold for all of its fields
             case {"type": "OPERATOR_IS_NULL" | "OPERATOR_IS_NOT_NULL" as test, "children": [value]}:
                 replace_node(value, self._row_if_filled(value, "AND" if "NOT" in test else "OR"))
             case {"type": "ARRAY_EXTRACT", "children": [array, _]} if self._type_of(array).dimensions:

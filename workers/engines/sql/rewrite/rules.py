@@ -31,9 +31,9 @@ from workers.engines.sql.rewrite.functions import (
     text_operation_node,
     to_number_template,
 )
-from workers.engines.sql.rewrite.json_semantics import ISO_TIME, JsonBuilder, to_json
+from workers.engines.sql.rewrite.json_semantics import ISO_TIME, JsonBuilder, json_operation_node, to_json
 from workers.engines.sql.rewrite.literals import ABBREVIATED, BEFORE_CHRIST, ERA_AFTER_DATE, MISREAD
-from workers.engines.sql.rewrite.sql_type import DOUBLE, REAL, TEXT, Family
+from workers.engines.sql.rewrite.sql_type import DOUBLE, JSON, JSONB, REAL, TEXT, Family
 from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
 
@@ -72,6 +72,12 @@ def _interval_sum(call: Call) -> Node:
     template = "list_reduce(nullif(list_filter(x, lambda a: a IS NOT NULL), []), lambda a, b: a + b)"
     template = template if call.name == "sum" else f"divide_interval({template}, y)"
     return fill_template(template, x=renamed_call(call.node, "list"), y=renamed_call(call.node, "count"))
+
+
+def _population(call: Call) -> Node:
+    """duckdb gives 0 for any single value."""
+    template = "CASE WHEN NOT isfinite(y) THEN 'nan'::DOUBLE ELSE x END"
+    return fill_template(template, x=call.node, y=renamed_call(call.node, "max"))
 
 
 def _percentile(call: Call) -> Node:
@@ -215,11 +221,22 @@ def _time_text(_: Call) -> str:
     return CHECKED_TIME
 
 
+def _parsed_time(call: Call) -> str:
+    """A year of two digits lies between 1970 and 2069. duckdb begins with 1969."""
+    if call.rewriter.is_stored or "%y" not in (call.text(1) or "%y"):
+        return "strptime(x, y)"
+    centuries = "(contains(y, '%y') AND year(strptime(x, y)) = 1969)::INTEGER"
+    return f"strptime(x, y) + to_years(100 * {centuries})"
+
+
 def _extract(call: Call) -> str:
     part = (call.text(0) or "epoch").lower()
     if part in FRACTIONS:
         value = f"date_part('us', y)::INTEGER * {FRACTIONS[part]}"
         return value if call.name == "extract" else f"({value})::DOUBLE"
+    if call.kinds[1].family is Family.TIMETZ and call.text(0) and part == "epoch":  # duckdb ignores the offset
+        value = "(epoch(y)::DECIMAL(24, 6) - date_part('timezone', y))"
+        return f"{value}::{'DECIMAL(24, 6)' if call.name == 'extract' else 'DOUBLE'}"
     is_moment = call.kinds[1].family in (Family.DATE, Family.TIMESTAMP, Family.TIMESTAMPTZ)
     is_unbounded = is_moment and call.text(0) is not None and UNBOUNDED_FIELD.fullmatch(part)
     value = "date_part(x, y)"
@@ -323,6 +340,12 @@ def _build_json(call: Call) -> Node:
     return JsonBuilder(call.rewriter.binder).build(call.node, call.name, call.arguments)
 
 
+def _strip_nulls(call: Call) -> Node:
+    if call.rewriter.is_stored or call.kinds[0] == JSONB:
+        return cast_to(json_operation_node("strip_nulls", *call.arguments), JSON if call.kinds[0] == JSON else JSONB)
+    return cast_to(json_operation_node("strip_nulls", *call.arguments, keeps_spelling=True), JSON)
+
+
 def _json_object(call: Call) -> Node:
     """duckdb's takes a key and its value, and PostgreSQL's an array of each."""
     pairs = zip(call.arguments, call.kinds, strict=True)
@@ -355,14 +378,17 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "matched_groups": _matched_groups,
     "matches": _matches,
     "member": json_members.member,
+    "parsed_time": _parsed_time,
     "path": json_members.member_at_arguments,
     "path_array": json_members.member_at_array,
     "percentile": _percentile,
+    "population": _population,
     "position": _window_position,
     "quantified_like": _quantified_like,
     "row_text": _row_text,
     "separator": _separator,
     "split": _split,
+    "strip_nulls": _strip_nulls,
     "time_text": _time_text,
     "to_char": _to_char,
     "to_number": _to_number,

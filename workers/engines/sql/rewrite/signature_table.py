@@ -164,7 +164,7 @@ get_bit set_bit bit_count(bytea, int?...) = @refused use encode
 age(timestamp, timestamp) interval = @age
 age(timestamptz, timestamptz) interval = @age
 age(timestamptz|timestamp) interval = @age
-extract date_part(text, timestamptz|timestamp|date|time|interval) = @extract
+extract date_part(text, timestamptz|timestamp|date|time|timetz|interval) = @extract
 date_trunc(text, timestamptz) timestamptz = @date_trunc
 date_trunc(text, timestamp) timestamp = @date_trunc
 date_trunc(text, timestamptz, zone) timestamptz = @date_trunc
@@ -179,8 +179,8 @@ make_time(int4, int4, float) time
 make_timestamp(int4, int4, int4, int4, int4, float) timestamp = make_timestamp(at_least(x, 1), y, z, u, v, w)
 make_timestamptz(int4, int4, int4, int4, int4, float) timestamptz = make_timestamp(at_least(x, 1), y, z, u, v, w)
 to_timestamp(float) timestamptz
-to_timestamp(text, fields) timestamptz = strptime(x, y)
-to_date(text, fields) date = strptime(x, y)
+to_timestamp(text, fields) timestamptz = @parsed_time
+to_date(text, fields) date = @parsed_time
 to_char(timestamptz|timestamp|date, text) text = @to_char
 to_char(float|interval, text) = @refused use round, printf or extract
 now transaction_timestamp() timestamptz
@@ -227,7 +227,8 @@ jsonb_set(json, texts, json, bool?) jsonb = @json set
 json_typeof jsonb_typeof(json) text = @json typeof
 json_array_length jsonb_array_length(json) int4 = CASE WHEN starts_with(x::VARCHAR, '[') THEN json_array_length(x)
     ELSE json_operation('array_length', [x::VARCHAR])::INTEGER END
-json_strip_nulls jsonb_strip_nulls(json) jsonb = @json strip_nulls
+jsonb_strip_nulls(json) jsonb = @json strip_nulls
+json_strip_nulls(json) = @strip_nulls
 json_extract_path jsonb_extract_path json_extract_path_text jsonb_extract_path_text(json, printed...) = @path
 to_json to_jsonb row_to_json array_to_json json_agg jsonb_agg(any) = @build_json
 json_object_agg jsonb_object_agg(any, any) = @build_json
@@ -242,7 +243,8 @@ sum(int) = native::DECIMAL(38, 0)
 sum(numeric|float)
 sum avg(interval) interval = @interval_sum
 avg(int|numeric) = @arithmetic
-avg stddev stddev_pop stddev_samp variance var_pop var_samp(float) float
+avg stddev stddev_samp variance var_samp(float) float
+stddev_pop var_pop(float) float = @population
 covar_pop covar_samp regr_avgx regr_avgy regr_sxx regr_sxy regr_syy(float, float) float
 corr regr_intercept regr_r2 regr_slope(float, float) float = nullif(native, 'nan'::DOUBLE)
 regr_count(float, float) int = native

@@ -30,6 +30,7 @@ class Family(StrEnum):
     BYTEA = "bytea"
     DATE = "date"
     TIME = "time"
+    TIMETZ = "timetz"
     TIMESTAMP = "timestamp"
     TIMESTAMPTZ = "timestamptz"
     INTERVAL = "interval"
@@ -53,6 +54,7 @@ FAMILY_OF_BASE = {
     },
     "DECIMAL": Family.NUMERIC,
     "BLOB": Family.BYTEA,
+    "TIME WITH TIME ZONE": Family.TIMETZ,
     ZONED: Family.TIMESTAMPTZ,
 }
 

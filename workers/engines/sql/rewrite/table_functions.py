@@ -94,7 +94,7 @@ def resolve_aliases(query: Node, result_names: list[str]) -> None:
 
 
 def expand_series(items: list[Node]) -> None:
-    """Among the selected expressions, generate_series gives a row for each value instead of duckdb's list."""
+    """In a select list and in sort keys, generate_series gives a row for each value instead of duckdb's list."""
     for item in items:
         if (name := item.get("function_name", "").lower()) == "generate_series":
             replace_node(item, fill_template("unnest(x)", x=item))
