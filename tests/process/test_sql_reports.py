@@ -118,6 +118,14 @@ def test_deferrable_waits_for_open_ddl_on_any_table(node, reader, writer, change
     assert value(reader, "SELECT sum(cents) FROM safes") == 5000
 
 
+def test_a_sequence_that_is_read_first_does_not_lag_behind_the_rows(reader, writer):
+    writer.execute("CREATE TABLE later (id serial PRIMARY KEY); INSERT INTO later DEFAULT VALUES")
+    reader.execute(f"{REPORT}; LOCK TABLE later IN ACCESS SHARE MODE")
+    assert value(reader, "SELECT last_value, is_called FROM public.later_id_seq") == 1
+    writer.execute("INSERT INTO later DEFAULT VALUES")
+    assert value(reader, "SELECT max(id) FROM later") == 1
+
+
 def test_time_series_must_not_have_changed_since_the_snapshot(node, reader, writer):
     with node.client() as redis:
         redis.execute_command("TS.ADD", "heat:1", 1, 20)

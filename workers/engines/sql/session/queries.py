@@ -252,21 +252,14 @@ class Queries:
         """Runs a query in duckdb. Plans it again after setbacks, and after transient errors such as a new leader."""
         begun = asyncio.get_running_loop().time() if begun is None else begun
         limit = TimeLimit(begun, self._state.timeout_s, counts_waits=bool(self._state.timeout_ms))
-        dialect = Dialect(True, self._state.dialect.zone) if scope.is_definition else self._state.dialect
-        names = (identifiers_in_text(text) - {scope.without.lower()}) | (
-            {scope.target.name.lower()} if scope.target else set()
-        )
-        if common := {name: rows for name, rows in self.common.items() if name in names and not scope.is_definition}:
-            scope = scope._replace(local={**common, **scope.local})
-        views = {name: view for name, view in self.views.items() if name in names}
-        names |= {view.table for view in views.values()}
-        inputs = QueryInputs(
-            parameters, dialect, self._state.now, scope.local, views, scope.target, not scope.is_definition
-        )
+        names, inputs = self._names_and_inputs(text, parameters, scope)
+        reads_sequences = False
         while True:
             try:
                 async with limit.enforce():
                     visible = await self._state.visible_tables(names)
+                    if reads_sequences and self._snapshot.is_due(has_scan=True):
+                        await self._snapshot.take(visible.level, [], limit)
                     query = Query(self._state.node.home, visible, text, int(limit.left_s * 1000), inputs)
                     if scope.target is not None and scope.target not in query.tables():
                         raise TableRedefined(scope.target)
@@ -300,15 +293,32 @@ class Queries:
                     continue
                 if (
                     error.code == "42P01"
-                    and not scope.local
+                    and not inputs.local
                     and (local := await self._state.sequences.sequences_as_tables(names))
                 ):
-                    return await self.query_rows(text, parameters, scope._replace(local=local), limit.begun_s)
+                    if reads_sequences or not self._snapshot.is_due(has_scan=True):
+                        return await self.query_rows(text, parameters, scope._replace(local=local), limit.begun_s)
+                    reads_sequences = True  # pg_dump reads them first, and they must not lag behind the rows
+                    continue
                 if isinstance(error, TableRedefined) and scope.target is not None:
                     raise
                 if error.code not in TRANSIENT or isinstance(error, ReadsInvalidated) or limit.has_used(RETRY_SHARE):
                     raise
                 await asyncio.sleep(MOVED_S)
+
+    def _names_and_inputs(
+        self, text: str, parameters: Sequence[str | None], scope: QueryScope
+    ) -> tuple[frozenset[str], QueryInputs]:
+        """The names are those that may be the query's tables."""
+        state = self._state
+        dialect = Dialect(True, state.dialect.zone) if scope.is_definition else state.dialect
+        names = identifiers_in_text(text) - {scope.without.lower()}
+        names |= {scope.target.name.lower()} if scope.target else set()
+        common = {name: rows for name, rows in self.common.items() if name in names and not scope.is_definition}
+        views = {name: view for name, view in self.views.items() if name in names}
+        local = {**common, **scope.local}
+        inputs = QueryInputs(parameters, dialect, state.now, local, views, scope.target, not scope.is_definition)
+        return names | {view.table for view in views.values()}, inputs
 
     async def _plan_query(
         self, query: Query, scope: QueryScope, setbacks: Setbacks
