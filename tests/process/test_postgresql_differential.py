@@ -256,6 +256,17 @@ def test_each_line_of_a_script_has_the_same_outcome(servers: list[str], path: Pa
         pytest.fail("\n".join(report), pytrace=False)
 
 
+def test_a_list_of_padded_values_finds_their_rows(servers: list[str]) -> None:
+    for address in servers:
+        with psycopg.connect(address, autocommit=True) as client:
+            client.execute(
+                "CREATE TABLE codes (c char(3), indexed char(3) UNIQUE); INSERT INTO codes VALUES ('a', 'a')"
+            )
+            for test in ("c = ANY (%s)", "indexed = ANY (%s)", "NOT c <> ALL (%s)"):
+                assert client.execute(f"SELECT c FROM codes WHERE {test}", [["a  ", "b"]]).fetchall() == [("a  ",)]
+            client.execute("DROP TABLE codes")
+
+
 def test_the_remainder_of_wide_numerics_is_exact(servers: list[str]) -> None:
     wide = "12345678901234567.89::numeric(38, 2)"
     values = f"{wide} % 0.007", f"mod({wide}, 0.007)", f"10.125 % ({wide} - 12345678901234565)", f"{wide} % 0.000"

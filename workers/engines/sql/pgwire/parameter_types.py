@@ -20,7 +20,7 @@ from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text, quote
 from workers.engines.sql.parse.with_writes import split_parts, write_verb
 from workers.engines.sql.pgwire.catalog_tables import LIVE, parse_table_listing
 from workers.engines.sql.rewrite.statement import expected_parameter_types
-from workers.engines.sql.values.types import INT4, TEXT, type_named
+from workers.engines.sql.values.types import BPCHAR, INT4, TEXT, type_named
 
 ARROW_TYPES = {
     "INTEGER": pa.int32(),
@@ -60,6 +60,8 @@ def oid_of_name(kind: Tree) -> int:
 
 
 def _oid(name: str, is_array: bool) -> int:
+    if is_array and type_named(name) == BPCHAR:  # its elements lose their padding, as those of a column have
+        return BPCHAR.array
     kind = found if (found := type_named(name)) and found.category != TEXT.category else TEXT
     return kind.array if is_array else kind.oid
 

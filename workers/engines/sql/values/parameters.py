@@ -133,6 +133,8 @@ def _format_list(values: Sequence[str | bytes | None], oid: int) -> str:
     if oid in INTEGERS and not all(text is None or INTEGER.fullmatch(text) for text in texts):
         raise ValueError("an element is not an integer")  # duckdb would round it
     texts = [text and _escape_blob(text) for text in texts] if oid == types.BYTEA.oid else texts
+    if oid == types.BPCHAR.oid:
+        texts = [text and text.rstrip(" ") for text in texts]
     if oid == types.INET.oid:  # duckdb compares them as text
         texts = [None if text is None else parse_address(text).text for text in texts]
     quoted = ("NULL" if text is None else "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'" for text in texts)
