@@ -185,7 +185,7 @@ def run_script(directory: Path, script: str, witness: Connection, node: Connecti
         if expected is None:
             continue
         verdict = judge(statement.text, expected, actual)
-        is_query = expected.types != [0] and not re.search(r"(?i)\b(insert|update|delete|\w+val)\b", statement.text)
+        is_query = expected.types != [0] and not re.search(r"(?i)\b(insert|update|delete|nextval)\b", statement.text)
         if verdict in (Verdict.ORDER, Verdict.DIFFERENT) and is_query:
             verdict = Verdict.UNDEFINED if depends_on_row_order(witness, statement, expected) else verdict
         counts[verdict] += 1

@@ -3,6 +3,8 @@
 scripts/edges.sql compares more of them with a real server.
 """
 
+from datetime import UTC, datetime
+
 import duckdb
 import pyarrow as pa
 import pytest
@@ -16,6 +18,7 @@ from workers.engines.sql.values.result_types import DECLARED, IN_PRIMARY_KEY
 from workers.engines.sql.values.rows import encode_column
 from workers.engines.sql.wire import Dialect
 
+NOW = datetime(2026, 1, 2, 3, 4, 5, 678900, UTC)
 KEY = pa.field("id", pa.int32(), metadata={IN_PRIMARY_KEY: "yes"})
 PADDED = pa.field("c", pa.string(), metadata={DECLARED: "BPCHAR3"})
 TABLE = pa.table([[1], ["a"]], schema=pa.schema([KEY, PADDED]))
@@ -23,7 +26,7 @@ TABLE = pa.table([[1], ["a"]], schema=pa.schema([KEY, PADDED]))
 
 def first_row(text: str, is_stored: bool = False) -> str:
     """The values as a client gets them, or the SQLSTATE."""
-    context = QueryContext({"t": TABLE.schema}, is_strict=not is_stored)
+    context = QueryContext({"t": TABLE.schema}, now=NOW, is_strict=not is_stored)
     with connect(DB, Dialect(True)) as cursor:
         cursor.register("t", TABLE)
         try:
@@ -73,6 +76,7 @@ def first_row(text: str, is_stored: bool = False) -> str:
         ("generate_series(1, 3) FROM t ORDER BY id, generate_series(1, 3) DESC", "3"),
         ("count(*) FROM (SELECT id FROM t ORDER BY generate_series(1, 3)) v", "3"),
         ("id FROM ONLY t", "1"),
+        ("localtime(3), localtimestamp(0), current_time(1)::text", "03:04:05.679|2026-01-02 03:04:06|03:04:05.7+00"),
         ("ROW() IS NULL, ROW() IS NOT NULL", "t|t"),
         ("to_date('69', 'YY'), to_date('70', 'YY'), to_date('1969', 'YYYY')", "2069-01-01|1970-01-01|1969-01-01"),
         ("'[1,]'::json", "22P02"),

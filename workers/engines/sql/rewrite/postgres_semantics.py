@@ -391,7 +391,8 @@ class Rewriter:
                 if name in CLOCK_CASTS and not arguments:
                     return self._clock(name)
                 if name in CLOCK_KEYWORDS:
-                    return function_call_node("time_with_precision", self._clock(name), *arguments)
+                    function = "time_with_precision" if self.calls.is_stored else "round_time"
+                    return function_call_node(function, self._clock(name), *arguments)
                 if len(columns := set_returning_function_columns(node)) == 1:
                     return columns[0]
                 rewrite_sort_keys(node, self._type_of, ())
