@@ -69,7 +69,8 @@ class BootParams(Struct, frozen=True, kw_only=True):
     background_fd: int = -1  # the shared memory in which background work takes turns on the disk
     journal_fds: list[int] = []  # the journal's shared memory, then an eventfd for each worker; [] = no journal
     door_fds: list[int] = []  # a socket pair: control sends client sockets into the first, workers read the second
-    inboxes: dict[str, list[Inbox]] = {}  # by the name of a shared port in NodePorts, then by worker
+    # By the name of a shared port in NodePorts, then by worker. Only worker 0 has "locks", for the SQL processes.
+    inboxes: dict[str, list[Inbox]] = {}
     started_wall_ms: int = 0  # started_us by the wall clock
     sql_counts_fd: int = -1  # the memory file in which the SQL processes count their connections
     settings_fd: int = -1  # the memory file that keeps live settings through a worker's crash

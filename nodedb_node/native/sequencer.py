@@ -41,3 +41,8 @@ class SequencerEngine:
         position = bytes(ffi.buffer(self._position)) if state > 0 else b""
         self._flush()
         return position
+
+    def position(self) -> bytes:
+        """Empty unless this worker is sure that it is the coordinator."""
+        state = lib.nd_engine_position(self._engine.handle, self._position)
+        return bytes(ffi.buffer(self._position)) if state > 0 else b""

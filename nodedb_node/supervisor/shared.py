@@ -55,6 +55,8 @@ class SharedResources:
         """Returns BootParams.inboxes."""
         shared = {"clients": ports.clients, "tls": ports.tls, "sql": ports.sql}
         self._inboxes = {name: [create_inbox() for _ in ports.workers] for name, port in shared.items() if port}
+        if ports.sql and len(ports.workers) > 1:
+            self._inboxes["locks"] = [create_inbox()]
         return self._inboxes
 
     def open_journal(self, layout_dir: str, settings: WalSection) -> list[int]:
@@ -103,8 +105,9 @@ class SharedResources:
             Ledger(self.ledger_fd).clear(process - 1)
         generation = self.memory.died(process)
         for of_port in self._inboxes.values() if process else ():
-            for client in of_port[process - 1].receive_all():  # they would wait for a restart that may never succeed
-                client.close()
+            for inbox in of_port[process - 1 : process]:
+                for client in inbox.receive_all():  # they would wait for a restart that may never succeed
+                    client.close()
         wake_all_processes(self.bells)
         return generation
 

@@ -596,7 +596,7 @@ bool coordinator_handle_request(nd_engine *e, const vshard_request *req)
 
 /* ---- pausing transactions for SQL snapshots ---- */
 
-static int reply_position(nd_engine *e, nd_position *position)
+int nd_engine_position(nd_engine *e, nd_position *position)
 {
     const group *g = &e->groups[0];
     if (!e->rings || e->fatal || !is_coordinator(e) || e->coordinator->stale || (g->shared && !holds_leader_lease(g)))
@@ -622,7 +622,7 @@ static bool inherits_commit_records(nd_engine *e)
 
 int nd_engine_pause_transactions(nd_engine *e, uint64_t token, uint32_t duration_ms, nd_position *position)
 {
-    if (reply_position(e, position) < 0)
+    if (nd_engine_position(e, position) < 0)
         return -1;
     const uint64_t now_ms = dist_txn_now(e);
     return nd_sequencer_pause(e->coordinator->sequencer, token, now_ms, now_ms + duration_ms) &&
@@ -631,7 +631,7 @@ int nd_engine_pause_transactions(nd_engine *e, uint64_t token, uint32_t duration
 
 int nd_engine_resume_transactions(nd_engine *e, uint64_t token, nd_position *position)
 {
-    const int state = reply_position(e, position);
+    const int state = nd_engine_position(e, position);
     if (!e->coordinator->sequencer)
         return state;
     txn_progress_catch_up(e);

@@ -46,6 +46,8 @@
 typedef struct nd_position {
     uint64_t life, term, leader_generation, begun;
 } nd_position;
+/* Returns 1 and the sequencer's position, or -1 if this worker cannot be sure that it is the coordinator. */
+int nd_engine_position(nd_engine *e, nd_position *position);
 /* Keeps new distributed transactions from starting for at most duration_ms; the same token continues a pause. Returns 1
  * and the sequencer's position when no transaction is under way, 0 while some are, and -1 if this worker is not the
  * coordinator (the leader of group 0). */

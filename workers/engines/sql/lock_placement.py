@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -14,7 +14,7 @@ from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import NodeNumber
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import node_of
-from workers.engines.sql.locks.leases import LEASE_S, Leadership, LockCall
+from workers.engines.sql.locks.leases import LEASE_S, Leadership, LockCall, LockReply
 from workers.engines.sql.locks.server import NOT_HERE, LockServer, Reclaim
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.wire import AnnounceLockTable, CallLockTable, ReclaimLocks
@@ -73,11 +73,15 @@ class LockPlacement:
             self._known = position, Leadership(*terms)
         return self._known[1]
 
-    async def call(self, call: LockCall) -> Any:
-        """Passes a call of this worker's SQL process to the lock table."""
+    def call(self, call: LockCall) -> LockReply | Awaitable[LockReply | msgspec.Raw]:
+        """Passes a call of an SQL process to the lock table."""
+        route = self._host.page.routes()[0]
+        if route.serving and (route.node, route.worker) == self._place:
+            return self.server.begin_request(call)
+        return self._forward(call)
+
+    async def _forward(self, call: LockCall) -> msgspec.Raw:
         (share,) = self._peers.group_vshards_by_leader([0])
-        if (share.node, share.worker) == self._place:
-            return await self.server.handle_request(call)
         return msgspec.Raw(await self._peers.ask(share.worker, CallLockTable(call, share)))
 
     def _reclaims(self, term: int) -> list[Reclaim] | None:

@@ -25,7 +25,7 @@ from workers.engines.sql.database import to_redis_error, to_sql_error
 from workers.engines.sql.deadlines import Watchdog
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
-from workers.engines.sql.locks.leases import LockReply
+from workers.engines.sql.locks.shortcut import LockRoute
 from workers.engines.sql.memory.tables import TableCache
 from workers.engines.sql.parse.postgres import parse
 from workers.engines.sql.parse.scanner import SHORT_CHARS, identifiers_in_text
@@ -78,7 +78,6 @@ if TYPE_CHECKING:
 
 SPARE_BYTES = 1 << 30
 FEW_ROWS, FEW_BYTES = 16, 1 << 16  # a smaller reply is encoded on the event loop instead of in a thread
-LOCK_REPLY = LockReply | None
 CHANGE_REPLY: Any = list[str] | int
 T = TypeVar("T")
 
@@ -112,7 +111,8 @@ class Process:
         self._pause = SharedPause(begin.shared)
         self.statement_counts = map_statement_counts(begin.shared)
         self.fences = SchemaFenceCache(self.latest_definitions, self.connections)
-        self.locks = LockClient(self.home.place, lambda call: self.link.call(call, LOCK_REPLY))
+        self.lock_route = LockRoute(self.link)
+        self.locks = LockClient(self.home.place, self.lock_route.call)
         self.versions = dict[int, int]()
         self._cursors = paging.CursorRegistry()
 
@@ -234,6 +234,7 @@ async def serve(fd: int, begin: Begin) -> None:
         return
     from workers.engines.sql.pgwire.service import serve_port  # imported late: only the port needs its 4 MiB
 
+    process.lock_route.inbox = port.lock_inbox
     async with serve_port(process, process.link, port) as process.port:
         if port.is_restart:
             process.locks.register()

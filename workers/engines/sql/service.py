@@ -25,6 +25,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.idle_tables import IdleTables
 from workers.engines.sql.lock_placement import LockPlacement, may_locks_outlive_table
 from workers.engines.sql.locks.leases import LockCall
+from workers.engines.sql.locks.shortcut import ShortcutServer
 from workers.engines.sql.port_gate import PortGate
 from workers.engines.sql.rights_cache import ChangeCounter
 from workers.engines.sql.run.isolation import PauseLength, Sequencer, handle_sequencer_pause, run_between_transactions
@@ -129,8 +130,11 @@ class SqlService:
         self.sidecar = Sidecar[Table](host, feed, TABLES, self._handle_request, OpenTables)
         self._change_counter = ChangeCounter()
         self.sidecar.shared = self._change_counter.fd
+        lock_inboxes = host.boot.inboxes.get("locks", [])
         if inboxes := host.boot.inboxes.get("sql"):
-            self.sidecar.more_fds = [host.boot.sql_counts_fd, *itertools.chain(*inboxes)]
+            self.sidecar.more_fds = [host.boot.sql_counts_fd, *itertools.chain(*inboxes, *lock_inboxes)]
+        if lock_inboxes and not host.boot.worker:
+            ShortcutServer(host.loop, lock_inboxes[0], self._call_lock_table)
         self._accepts_clients = asyncio.Event()
         self.gate = PortGate(host, self.sidecar)
         self.pause = SharedPause(self._change_counter.fd)
@@ -142,7 +146,7 @@ class SqlService:
         self.sequencer: Sequencer
         self._pause_length = PauseLength()
         self.claims = Claims()
-        self.locks = LockPlacement(host, peers, self.sidecar, lambda: self.sequencer.resume(0)[:TERM_BYTES])
+        self.locks = LockPlacement(host, peers, self.sidecar, lambda: self.sequencer.position()[:TERM_BYTES])
         self.directory = SessionDirectory(host, peers, self.gate, self.locks.server)
         self.rights: Callable[[bytes], Rights]
         self.is_mirror: Callable[[], bool]
@@ -315,10 +319,10 @@ class SqlService:
 
     def _handle_request(self, body: bytes) -> Any:
         match decode(body, ToWorker):
-            case ListVisible(user, names, block):
-                return self.visible(user, names, block)
             case LockCall() as call:
                 return self._call_lock_table(call)
+            case ListVisible(user, names, block):
+                return self.visible(user, names, block)
             case Declare() | Redefine() | ClaimTables() | RestoreTables() | EndClaims() as asked:
                 return self._change_catalog(asked)
             case GetDefinitions(names, block):
@@ -390,6 +394,7 @@ class SqlService:
             counts_fd=boot.sql_counts_fd,
             is_restart=is_restart,
             starts_with_others=bool(self.declared) and not is_restart,
+            lock_inbox=boot.inboxes["locks"][0] if boot.worker else None,
         )
 
     async def _authenticate(self, client: Authenticate) -> AuthResult:
@@ -399,10 +404,11 @@ class SqlService:
         except SqlError as error:
             return AuthResult("", [error.code, error.message, error.hint])
 
-    async def _call_lock_table(self, call: LockCall) -> Any:
+    def _call_lock_table(self, call: LockCall) -> Any:
+        """Returns the reply, or an awaitable for it."""
         if self.sidecar.cluster_apply_level < levels.SQL_LOCKS or self.is_mirror():
             return None
-        return await self.locks.call(call)
+        return self.locks.call(call)
 
     async def _newest_tables(self, names: frozenset[str] | None, block: int | None) -> list[Table]:
         await self.catch_up()

@@ -351,6 +351,7 @@ class PortConfig(Struct, frozen=True):
     counts_fd: int
     is_restart: bool  # an earlier process of this worker may have left locks
     starts_with_others: bool  # it is the worker's first process, and the other workers start theirs too
+    lock_inbox: Inbox | None = None  # inherited too: locks/shortcut.py
 
 
 class PortOpened(Struct, frozen=True, tag="listening"):

@@ -14,7 +14,6 @@ import itertools
 import secrets
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec import structs
@@ -40,6 +39,7 @@ class Request:
     wanted: Acquire
     outcome: asyncio.Future[Outcome | None]  # None: the cluster has no lock table yet
     is_probe: bool = False  # it is released in the call that acquires it
+    on_outcome: Callable[[], None] | None = None  # the future's own callbacks would take another turn of the loop
     on_loss: Callable[[], None] | None = None
     is_lost: bool = False  # `on_loss` was called
     is_interrupted: bool = False  # another session may have had its locks since they were granted
@@ -97,14 +97,14 @@ class LockClient:
 
     def acquire(self, wanted: Acquire) -> Request:
         """The caller must release the request, whatever its outcome."""
-        request = self._requests[wanted.ticket] = Request(wanted, asyncio.get_running_loop().create_future())
+        request = self._requests[wanted.ticket] = Request(wanted, self.waits.loop.create_future())
         self._enqueue_operation(wanted)
         self._start_polling()
         return request
 
     def probe(self, wanted: Acquire) -> Request:
         """Takes locks without waiting and frees them in the same call. The request ends with its outcome."""
-        request = Request(wanted, asyncio.get_running_loop().create_future(), is_probe=True)
+        request = Request(wanted, self.waits.loop.create_future(), is_probe=True)
         self._requests[wanted.ticket] = request
         self._enqueue_request(request)
         return request
@@ -153,7 +153,7 @@ class LockClient:
         self._lingering.clear()
         self._unsent.append(operation)
         if self._sending is None or self._sending.done():
-            self._sending = asyncio.create_task(self._send_queued_operations())
+            self._sending = self.waits.loop.create_task(self._send_queued_operations())
 
     async def _send_queued_operations(self) -> None:
         while self._unsent:
@@ -169,7 +169,7 @@ class LockClient:
 
     def _start_polling(self) -> None:
         if self._polling is None or self._polling.done():
-            self._polling = asyncio.create_task(self._poll_outcomes())
+            self._polling = self.waits.loop.create_task(self._poll_outcomes())
 
     async def _poll_outcomes(self) -> None:
         while self._requests or self._lingering:
@@ -179,23 +179,24 @@ class LockClient:
     async def _call_lock_table(self, serial: int, operations: list[Acquire | int]) -> bool:
         """Calls the lock table once, and returns whether it replied."""
         call = LockCall(self.number, self._place, self._registration, self._received, serial, operations)
-        now = asyncio.get_running_loop().time
+        now = self.waits.loop.time
         begun_s = now()
         left_s = self._trusted_until_s - begun_s
-        with suppress(Refused, TimeoutError):
+        try:
             with Deadline(self._calls, left_s if 0 < left_s < CALL_S else CALL_S):
                 reply = await self._send(call)
-            self.answered_s = now()
-            self._check_lease(self.answered_s)
-            if reply is None:
-                for ticket in self._reclaiming:
-                    self._requests[ticket].is_interrupted = True
-                self._apply_outcomes([(one.ticket, None) for one in operations if isinstance(one, Acquire)])
-            elif call.registration == self._registration:
-                self._handle_reply(reply, begun_s)
-            return True
-        self._check_lease(now())
-        return False
+        except (Refused, TimeoutError):
+            self._check_lease(now())
+            return False
+        self.answered_s = now()
+        self._check_lease(self.answered_s)
+        if reply is None:
+            for ticket in self._reclaiming:
+                self._requests[ticket].is_interrupted = True
+            self._apply_outcomes([(one.ticket, None) for one in operations if isinstance(one, Acquire)])
+        elif call.registration == self._registration:
+            self._handle_reply(reply, begun_s)
+        return True
 
     def _handle_reply(self, reply: LockReply, begun_s: float) -> None:
         if reply.registration != self._registration:
@@ -232,6 +233,8 @@ class LockClient:
                 del self._requests[ticket]
             if not request.outcome.done():
                 request.outcome.set_result(outcome)
+                if request.on_outcome:
+                    request.on_outcome()
             elif outcome is not Outcome.GRANTED:
                 request.report_loss()
 
@@ -247,7 +250,9 @@ class LockClient:
                 del self._requests[request.wanted.ticket]
                 continue
             if request.outcome.done():
-                request.wanted = structs.replace(request.wanted, waits=False, needs_grace=False, is_reclaim=True)
+                request.wanted = structs.replace(
+                    request.wanted, waits=False, needs_grace=False, is_reclaim=True, waits_behind=""
+                )
                 self._reclaiming.add(request.wanted.ticket)
             self._enqueue_request(request)
 

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from workers.engines.sql.locks.table import Acquire, ListedLock, LockTable, Outcome, Ticket
 
@@ -114,7 +114,8 @@ class LeasedLockTable:
 
     def has_news(self, call: LockCall) -> bool:
         """Whether a poll should be answered at once."""
-        client = self._clients[call.client]
+        if (client := self._clients.get(call.client)) is None:
+            return True
         is_current = (client.registration, client.first) == (call.registration, call.received)
         return bool(client.outcomes or client.moving or client.wanted) or not is_current
 
@@ -170,6 +171,8 @@ class LeasedLockTable:
             self._acquire(client, operation, now_s)
 
     def _acquire(self, client: int, wanted: Acquire, now_s: float) -> None:
+        if wanted.waits_behind and self._table.is_held(wanted.waits_behind):
+            wanted = structs.replace(wanted, waits=True)
         holders = self._table.brief_holders(client, wanted)
         for number, ticket in holders:
             self._clients[number].wanted.add(ticket)

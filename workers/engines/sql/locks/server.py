@@ -12,6 +12,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from workers.engines.sql.deadlines import Deadline, Watchdog
 from workers.engines.sql.locks.leases import (
     ANNOUNCE_LOSS,
     LEASE_S,
@@ -49,7 +50,8 @@ class LockServer:
         self._poll_s, self._reclaim_s = poll_s, reclaim_s
         self._leases = LeasedLockTable(Leadership(0, 0), 0, 0, is_closed=False)
         self._announced, self._announcing = (0, 0), asyncio.Lock()  # the last loss, with its term
-        self._polls = dict[int, asyncio.Event]()  # by client
+        self._polls = dict[int, asyncio.Future[None]]()  # by client
+        self._watchdog = Watchdog()
         self._timer: asyncio.TimerHandle | None = None
         self._tasks = Tasks()
 
@@ -104,29 +106,42 @@ class LockServer:
 
     def _wake_pollers(self) -> None:
         while self._leases.notified:
-            if poll := self._polls.get(self._leases.notified.pop()):
-                poll.set()
+            if (poll := self._polls.get(self._leases.notified.pop())) and not poll.done():
+                poll.set_result(None)
 
     async def handle_request(self, call: LockCall) -> LockReply:
         """Raises Refused."""
+        reply = self.begin_request(call)
+        return reply if isinstance(reply, LockReply) else await reply
+
+    def begin_request(self, call: LockCall) -> LockReply | Awaitable[LockReply]:
+        """Applies a call. Most need no wait, and so no task. Raises Refused."""
         self.start()
         leases = self._current_leases()
-        leases.apply_operations(call, asyncio.get_running_loop().time())
+        leases.apply_operations(call, self._watchdog.loop.time())
         leases.notified.discard(call.client)
         self._wake_pollers()
+        if (call.operations or leases.has_news(call)) and self._announced == self._last_loss:
+            return self._build_reply(leases, call.client)
+        return self._reply_later(leases, call)
+
+    async def _reply_later(self, leases: LeasedLockTable, call: LockCall) -> LockReply:
         if not call.operations and not leases.has_news(call):
             await self._wait_for_outcomes(call.client)
             self._current_leases()  # the table may have opened while the Raft lease was not valid
         while self._announced != self._last_loss:
             await self._announce_lost_locks()
-        if leases is not self._leases or (reply := leases.build_reply(call.client)) is None:
+        return self._build_reply(leases, call.client)
+
+    def _build_reply(self, leases: LeasedLockTable, client: int) -> LockReply:
+        if leases is not self._leases or (reply := leases.build_reply(client)) is None:
             raise Refused(NOT_HERE)
         return reply
 
     async def _wait_for_outcomes(self, client: int) -> None:
-        poll = self._polls[client] = asyncio.Event()
-        with suppress(TimeoutError):
-            await asyncio.wait_for(poll.wait(), self._poll_s)
+        poll = self._polls[client] = self._watchdog.loop.create_future()
+        with suppress(TimeoutError), Deadline(self._watchdog, self._poll_s):
+            await poll
         if self._polls.get(client) is poll:
             del self._polls[client]
 

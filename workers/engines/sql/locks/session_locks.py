@@ -76,13 +76,13 @@ class SessionLocks:
 
     def begin_statement(self, timeout_ms: int) -> None:
         self.waited_s = 0.0
-        self._statement_ends_s = asyncio.get_running_loop().time() + timeout_ms / 1000 if timeout_ms else math.inf
+        self._statement_ends_s = self._client.waits.loop.time() + timeout_ms / 1000 if timeout_ms else math.inf
 
     def cancel(self) -> None:
         self._is_cancelled = True
         self._wake()
 
-    def _wake(self, _: object = None) -> None:
+    def _wake(self) -> None:
         if self._woken is not None and not self._woken.done():
             self._woken.set_result(None)
 
@@ -105,23 +105,36 @@ class SessionLocks:
             self._held.update(request.wanted.locks)
         return True
 
-    def ask_early(self, wanted: Wanted, is_brief: bool) -> None:
-        """Asks for locks that the statement will probably need, if they are free. They count as held only after
-        `adopt_early`. Any other request gives them up first, so they are never part of a deadlock."""
+    def ask_early(self, wanted: Wanted, is_brief: bool, waits_behind: str = "") -> None:
+        """Asks for locks that the statement will probably need. They count as held only after `adopt_early`, and any
+        other request gives them up first. It waits for them only while another session holds the lock `waits_behind`,
+        which must prove that they are needed."""
         self.drop_early()
         if (missing := self.not_yet_held(wanted)) and len(missing) + len(self._held) <= HELD_MAX:
+            if self.timeout_ms or waits_behind in self._held:
+                waits_behind = ""
             ticket = next(self._client.numbers)
-            self._early = self._client.acquire(Acquire(ticket, self._session, missing, False, is_brief=is_brief))
+            self._early = self._client.acquire(
+                Acquire(ticket, self._session, missing, False, is_brief=is_brief, waits_behind=waits_behind)
+            )
 
     async def wait_for_early(self) -> None:
-        if self._early is not None and not self._early.outcome.done():
-            await self._wait_for_outcome(self._early)
+        if (request := self._early) is None:
+            return
+        begun_s = self._client.waits.loop.time()
+        if not request.outcome.done():
+            await self._wait_for_outcome(request)
+        if request.wanted.waits_behind and request.outcome.result() is Outcome.DEADLOCK:
+            raise SqlError(*DEADLOCK)
+        if request.wanted.waits_behind and request.outcome.result() is Outcome.GRANTED:
+            self._count_wait(begun_s)
 
     async def adopt_early(self, missing: list[tuple[str, Strength]], step: int) -> bool:
         """Keeps the locks of `ask_early` if they were granted, and are exactly the missing ones."""
         if (request := self._early) is not None and {*request.wanted.locks} == {*missing}:
             begun_s = self._client.waits.loop.time()
-            await self.wait_for_early()
+            if not request.outcome.done():
+                await self._wait_for_outcome(request)
             if request.outcome.result() is Outcome.GRANTED:
                 self._count_wait(begun_s)
                 self._early = None
@@ -281,7 +294,7 @@ class SessionLocks:
         loop = self._client.waits.loop
         begun_s = loop.time()
         self._is_cancelled = False
-        request.outcome.add_done_callback(self._wake)
+        request.on_outcome = self._wake
         timeout_s = self.timeout_ms / 1000 if self.timeout_ms and request.wanted.waits else math.inf
         try:
             while not request.outcome.done():

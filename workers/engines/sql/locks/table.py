@@ -49,6 +49,7 @@ class Acquire(Struct, frozen=True, array_like=True):
     needs_grace: bool = False  # wait until the previous leader's leases have expired or been reclaimed
     is_reclaim: bool = False  # an earlier registration has granted it; older nodes omit and ignore the rest
     is_brief: bool = False  # its statement commits by itself, and may be answered before the release arrives
+    waits_behind: str = ""  # it waits after all if another session holds the lock of this name
 
 
 class ListedLock(Struct, frozen=True, array_like=True):
@@ -108,6 +109,9 @@ class LockTable:
             for holder, held in self._holders[name].items()
             if holder.wanted.is_brief and strength.conflicts_with(held) and holder.owner != (client, wanted.session)
         }
+
+    def is_held(self, name: str) -> bool:
+        return name in self._holders
 
     def ends_soon(self, ticket: Ticket) -> bool:
         """Whether a brief request still holds its locks, and its session waits for no other."""

@@ -136,8 +136,8 @@ class CachingRowReader:
                 used.append(key)
         return used
 
-    async def lock_before_reads(self, keys: dict[str, Strength], changed_rows: Iterable[str] = ()) -> None:
-        await self._transaction.lock_before_reads(self.step, keys, changed_rows)
+    async def lock_before_reads(self, keys: dict[str, Strength]) -> None:
+        await self._transaction.lock_before_reads(self.step, keys)
 
     async def existing_rows(self, keys: list[str]) -> dict[str, Texts]:
         await self.load_rows_and_entries(rows=keys)

@@ -347,10 +347,13 @@ class Transaction:
     # ---- writes ----
 
     async def lock_before_reads(
-        self, step: StatementStep, keys: dict[str, Strength], changed_rows: Iterable[str] = ()
+        self, step: StatementStep, keys: dict[str, Strength], changed_rows: Sequence[str] = (), is_sure: bool = False
     ) -> None:
         """Asks for the locks that a step will need if its rows are as expected. A statement that commits by itself
-        reads meanwhile, since its commit notices a change, and it can begin again."""
+        reads meanwhile, since its commit notices a change, and it can begin again.
+
+        is_sure: the step changes each of these rows that exists. If it has one, it can wait for that row's writer
+        without reading it."""
         locks = self._locks
         if not (locks and step.locks_early and step.table) or step.taken or len(keys) > EARLY_KEYS_MAX:
             return
@@ -362,9 +365,12 @@ class Transaction:
             wanted[key_lock_name(key)] = strength
         for key in changed_rows:
             wanted[change_lock_name(key)] = Strength.UPDATE
-        locks.ask_early(wanted, is_brief=self.is_one_statement)
-        if not self.is_one_statement:
-            await locks.wait_for_early()
+        if self.is_one_statement:
+            locks.ask_early(wanted, is_brief=True)
+            return
+        may_wait = is_sure and len(keys) == len(changed_rows) == 1
+        locks.ask_early(wanted, is_brief=False, waits_behind=change_lock_name(changed_rows[0]) if may_wait else "")
+        await locks.wait_for_early()
 
     async def lock(self, steps: Sequence[StatementStep]) -> bool:
         """Waits for the locks of computed steps, and returns whether any is new. They are taken in the order of their

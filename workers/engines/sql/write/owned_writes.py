@@ -32,7 +32,7 @@ from workers.engines.sql.plan.by_index import (
 from workers.engines.sql.plan.expressions import Compiler, Compute
 from workers.engines.sql.plan.index_keys import implies_condition, key_builder
 from workers.engines.sql.plan.plans import BoundPlan
-from workers.engines.sql.plan.searches import RangeSearch
+from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
 from workers.engines.sql.plan.statements import plan_compiled_update
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.run.execute import TARGET
@@ -461,7 +461,7 @@ class OwnedTableWriter:
                 else:
                     keys = search.index_entry_keys(frame)
                     if search.names_rows:
-                        await self._lock_named_rows(reader, update, keys)
+                        await self._lock_named_rows(reader.step, update, search, keys)
                     rows = await reader.rows_by_index(search, keys)
             except UnsupportedByPlan:
                 continue
@@ -470,10 +470,12 @@ class OwnedTableWriter:
             return matches
         raise UnsupportedByPlan
 
-    async def _lock_named_rows(self, reader: CachingRowReader, update: Update, keys: list[str]) -> None:
+    async def _lock_named_rows(self, step: StatementStep, update: Update, search: IndexSearch, keys: list[str]) -> None:
         if strength := constraints.only_lock_of_change(self.table, update.assignments):
             pending = self._transaction.uncommitted_rows(self.table)
-            await reader.lock_before_reads(dict.fromkeys(keys, strength), [key for key in keys if key not in pending])
+            committed = [key for key in keys if key not in pending]
+            is_sure = search.filter is None and not self.table.checks  # a violation is reported without a wait
+            await self._transaction.lock_before_reads(step, dict.fromkeys(keys, strength), committed, is_sure)
 
     async def _stored_row_batches(self) -> AsyncIterator[dict[str, Texts]]:
         """All rows as the transaction sees them, from the store."""
