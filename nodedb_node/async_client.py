@@ -19,6 +19,7 @@ class AsyncConnection(asyncio.Protocol):
 
     def __init__(self) -> None:
         self._transport: asyncio.Transport
+        self._loop: asyncio.AbstractEventLoop  # kept, because asyncio makes a system call to find it
         self._parser = ReplyParser()
         self._waiting = deque[tuple[int, asyncio.Future[list[Any] | None]]]()  # each pipeline's length and result
         self._why = "the node closed the connection"
@@ -40,7 +41,7 @@ class AsyncConnection(asyncio.Protocol):
         self._transport.write(encode_pipeline(commands))
         if not self._waiting:
             self._is_silent = False
-        result: asyncio.Future[list[Any] | None] = asyncio.get_running_loop().create_future()
+        result: asyncio.Future[list[Any] | None] = self._loop.create_future()
         self._waiting.append((len(commands), result))
         if self._timer is None:
             self._close_if_silent()
@@ -53,6 +54,7 @@ class AsyncConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self._loop = asyncio.get_running_loop()
 
     def data_received(self, data: bytes) -> None:
         self._is_silent = False
@@ -83,7 +85,7 @@ class AsyncConnection(asyncio.Protocol):
             self._fail("the node did not answer")
         elif self._waiting:
             self._is_silent = True
-            self._timer = asyncio.get_running_loop().call_later(PATIENCE_S, self._close_if_silent)
+            self._timer = self._loop.call_later(PATIENCE_S, self._close_if_silent)
 
     def _fail(self, why: str) -> None:
         self._why = why

@@ -66,12 +66,14 @@ class RowRenamer:
     async def _rename_rows(self, reader: CachingRowReader, keys: list[str]) -> None:
         rows = await reader.existing_rows(keys)
         old_names = dict[str, str]()  # by new name
-        for key, row in rows.items():
-            reader.lock(key)
-            if old_names.setdefault(self._new_name(row), key) != key:
+        reader.step.locked |= reader.step.taken
+        for (key, row), name in zip(rows.items(), self._names.keys([*rows.values()]), strict=True):
+            if old_names.setdefault(name or self._new_name(row), key) != key:
                 raise self._duplicate_error(row)
         await reader.load_rows_and_entries(entries=old_names)
-        taken = [name for name, key in old_names.items() if name != key and reader.row_keys_in_index_entry(name)]
+        taken = list[str]()
+        if not reader.are_unused(old_names):
+            taken = [name for name, key in old_names.items() if name != key and reader.row_keys_in_index_entry(name)]
         for name, holder in (await reader.existing_rows(taken)).items():
             if self._new_name(holder) == name:
                 raise self._duplicate_error(holder)

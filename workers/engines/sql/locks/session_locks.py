@@ -93,6 +93,9 @@ class SessionLocks:
             return [*wanted.items()]
         return [one for one in wanted.items() if one[1] > self._held.get(one[0], 0)]
 
+    def holds_exclusively(self, name: str) -> bool:
+        return self._held.get(name) is Strength.UPDATE
+
     async def acquire(self, wanted: Wanted, step: int, waits: bool = True) -> bool:
         """Takes the locks in the given order. Returns False if one is busy and `waits` is false."""
         missing = self.not_yet_held(wanted)
@@ -171,9 +174,12 @@ class SessionLocks:
 
     async def release_everywhere(self, first_step: int = WHOLE_TRANSACTION) -> None:
         """Releases the locks of this step and all later ones, so that no session finds them taken afterwards."""
-        if released := [request for step, request in self._requests if step >= first_step]:
+        if self._requests:
+            must_flush = False
+            for step, request in self._requests:
+                must_flush |= step >= first_step and not request.is_brief
             self.release(first_step)
-            if not all(request.is_brief for request in released):
+            if must_flush:
                 await self._flush_releases()
 
     async def is_free(self, name: str, waits: bool) -> bool:

@@ -6,6 +6,7 @@ import re
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -21,6 +22,7 @@ Row = list[str | None]
 
 ROW_BYTES_MAX = 15 << 20
 BATCH_ROWS, BATCH_BYTES = 1_000, 1 << 19
+PIECE_BYTES = 1 << 15  # of lines that are split at once
 TRUTHS = {"true": True, "on": True, "1": True, "false": False, "off": False, "0": False}
 _CONTROLS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
 _ESCAPE = re.compile(rb"\\(?:([0-3]?[0-7]{1,2})|x([0-9a-fA-F]{1,2})|(.))", re.DOTALL)
@@ -67,12 +69,37 @@ class CopyFormat:
 
     def take_rows(self, data: bytearray) -> Iterator[Row | None]:
         """Removes the complete lines from `data`, and yields their values; None is the mark that ends the data."""
-        while found := self._line.match(data):
+        irregular_bytes = 0  # so much must be parsed line by line
+        while True:
+            if irregular_bytes <= 0 and (end := data.rfind(b"\n", 0, PIECE_BYTES) + 1):
+                if rows := self._split_plain_lines(data[: end - 1]):
+                    del data[:end]
+                    yield from rows
+                    continue
+                irregular_bytes = end
+            if not (found := self._line.match(data)):
+                break
             line = bytes(found[1])
+            irregular_bytes -= found.end()
             del data[: found.end()]
             yield None if line == END_MARK else self._parse_line(line)
         if len(data) > ROW_BYTES_MAX:
             raise SqlError("54000", f"a row is longer than {ROW_BYTES_MAX >> 20} MiB, or a quote is not closed")
+
+    def _split_plain_lines(self, lines: bytearray) -> list[Row] | None:
+        """Returns None if the lines have quotes, or escapes other than NULL's."""
+        escapes = lines.count(self._quote)
+        if b"\r" in lines or END_MARK in lines or (escapes and (self._csv or self._null != b"\\N")):
+            return None
+        try:
+            text = lines.decode()
+        except UnicodeDecodeError:
+            return None
+        delimiter, null = self._delimiter.decode(), self._null.decode()
+        rows: list[Any] = [line.split(delimiter) for line in text.split("\n")]
+        if escapes and escapes != sum(row.count(null) for row in rows):
+            return None
+        return [[None if cell == null else cell for cell in row] if null in row else row for row in rows]
 
     def _parse_line(self, line: bytes) -> Row:
         try:

@@ -711,6 +711,8 @@ class Protocol:
                 kind, body = yield from self._read_message()
                 if kind not in b"dcHS":
                     raise SqlError("57014", "COPY was ended by the client")
+                if kind == b"d":
+                    body += self._take_copy_data()
                 for rows in incoming.batches(body, last=kind == b"c"):
                     mode = self._next_commit_mode()
                     if freezes and count and mode is CommitMode.DEFERRED and not (yield CommitEarly()):
@@ -727,6 +729,13 @@ class Protocol:
                 raise SqlError(fault.code, f"{fault.message}; the first {count} rows are committed") from None
             raise
         return count
+
+    def _take_copy_data(self) -> bytes:
+        """The data of the further messages that have arrived. Many clients send one for each row."""
+        bodies = list[bytes]()
+        while self._buffer.startswith(b"d") and (message := self._take_message()):
+            bodies.append(message[1])
+        return b"".join(bodies)
 
     def _commit_or_roll_back(self, first: str, fields: Tree) -> Talk[Portal]:
         if fields["kind"].endswith("PREPARED"):

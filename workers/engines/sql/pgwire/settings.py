@@ -188,11 +188,14 @@ class SessionSettings:
         saved, self._saved, self._modes = self._saved, [], {}
         self._in_block = self._has_queried = False
         self.transactions += 1
-        if saved:
-            self._lasting = self._lasting if commit else saved[0].lasting
-            self._now = dict(self._lasting)
-            self._interpret_values()
-        return bool(saved)
+        if not saved:
+            return False
+        self._lasting = self._lasting if commit else saved[0].lasting
+        if self._now == self._lasting == saved[0].now:
+            return False
+        self._now = dict(self._lasting)
+        self._interpret_values()
+        return True
 
     # ---- SHOW, SET and RESET ----
 

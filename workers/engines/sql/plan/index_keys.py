@@ -7,7 +7,7 @@ may only compare columns with constants, which it does by their encodings.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from workers.engines.sql.errors import SqlError
@@ -130,6 +130,9 @@ class ComputedKeyBuilder(IndexKeyBuilder):
 
     def key(self, row: Values | None) -> str | None:
         return None if row is None or (self._test and not self._test(row)) else super().key(row)
+
+    def keys(self, rows: Sequence[Values | None]) -> list[str | None]:
+        return [*map(self.key, rows)]
 
 
 def key_builder(table: Table, index: Index) -> IndexKeyBuilder:

@@ -5,7 +5,7 @@ Invariant: every key is marked before it is read, and appears as the transaction
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 from itertools import starmap
 from typing import Any
 
@@ -98,11 +98,12 @@ class CachingRowReader:
             pending, paths = transaction.uncommitted_rows(table), table.encoded_paths
             unread = [key for key in dict.fromkeys(rows) if key not in self._rows and key not in pending]
             commands += [(b"HMGET", key.encode(), *paths) for key in unread]
+        has_written = self._has_written
         for key in dict.fromkeys(entries):
             if key in self._members:
                 continue
             if is_row_key(key):
-                if self._exists_after_writes(key) is None:
+                if not has_written or self._exists_after_writes(key) is None:
                     probed.append(key)
             elif key in unused:
                 probed.append(key)
@@ -111,12 +112,12 @@ class CachingRowReader:
                 commands.append((b"SRANDMEMBER", key.encode(), b"%d" % count))
         if probed and not commands:
             await self._read(probed, [])
-        for number, some in enumerate(split_pipelines(commands)):
+        for number, some in enumerate(split_pipelines(commands) if commands else ()):
             keys = [command[1].decode() for command in some]
             replies = await self._read(keys if number else probed + keys, some)
             for key, command, reply in zip(keys, some, replies, strict=True):
                 self._cache_reply(key, command[0], reply)
-                if command[0] == b"HMGET":
+                if transaction.outlasts_statement and command[0] == b"HMGET":
                     transaction.note_row(self.step, command, reply)
         if probed and (used := self._cache_marks(probed)):
             await self.load_rows_and_entries(entries=used, whole=whole)
@@ -129,7 +130,8 @@ class CachingRowReader:
                 continue
             if not key_exists(self.step.taken[name := key.encode()]):
                 self._members[key] = set()
-                self._transaction.note_missing_key(self.step, name)
+                if self._transaction.outlasts_statement:
+                    self._transaction.note_missing_key(self.step, name)
             elif is_row_key(key):
                 self._members[key] = {key}
             else:
@@ -141,7 +143,8 @@ class CachingRowReader:
 
     async def existing_rows(self, keys: list[str]) -> dict[str, Texts]:
         await self.load_rows_and_entries(rows=keys)
-        return {key: row for key in keys if (row := self.row(key))}
+        find = self.row if self._has_written else self._rows.__getitem__
+        return {key: row for key in keys if (row := find(key))}
 
     async def rows_by_index(self, search: IndexSearch, entries: list[str]) -> dict[str, Texts]:
         """The rows of some entries of the search's index. Raises TooManyRows if they are many."""
@@ -210,9 +213,10 @@ class CachingRowReader:
             return await transaction.read(step, keys, commands)
         fence = fence_key_in_same_vshard(step.table, near or keys[0])
         replies = await transaction.read(step, [fence, *keys], commands)
-        await self._fences.verify_definition_current(step.table, fence.encode(), step.taken[fence.encode()])
+        name = fence.encode()
+        await self._fences.verify_definition_current(step.table, name, step.taken[name])
         transaction.rely_on_definitions([step.table])
-        self.lock(fence)
+        step.locked[name] = step.taken[name]
         self._is_fenced = True
         return replies
 
@@ -223,6 +227,17 @@ class CachingRowReader:
         if name == b"HMGET":
             reply = self._rows[key] = decode_row_reply(reply)
         self._members[key] = {key} if reply else set()
+
+    @property
+    def _has_written(self) -> bool:
+        return bool(self.step.rows or self._earlier.rows) or self._transaction.has_written
+
+    def are_unused(self, keys: Collection[str]) -> bool:
+        """Whether none of these loaded keys has a committed row, or was written by the transaction."""
+        written = self.step.rows, self._earlier.rows, *self._transaction.written_rows
+        if not all(rows.keys().isdisjoint(keys) for rows in written if rows):
+            return False
+        return not any(map(self._members.__getitem__, keys))
 
     def _exists_after_writes(self, key: str) -> bool | None:
         """Whether a row exists that this step or an earlier one has written; None if none has."""

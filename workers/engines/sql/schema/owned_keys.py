@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
+from typing import Any
 
 from workers.engines.sql.schema.column_types import INTERVAL
 from workers.engines.sql.schema.table import ENTRIES_PREFIX, ROWS_PREFIX, Column, Table
@@ -69,6 +70,16 @@ class IndexKeyBuilder:
 
     def key(self, row: Values | None) -> str | None:
         return None if row is None else self.key_of_values([row[place] for place in self._places])
+
+    def keys(self, rows: Sequence[Values | None]) -> list[str | None]:
+        """The key of each row. Many values of letters and digits are tested at once."""
+        if len(rows) > 1 and None not in rows:
+            columns: list[list[Any]] = [[row[place] for row in rows if row] for place in self._places]
+            if all(all(texts) and "".join(texts).isalnum() for texts in columns):
+                endings = [*map(":".join, zip(*columns, strict=True))]
+                if max(map(len, endings)) <= SPELLED_CHARS_MAX:
+                    return [*map(self._prefix.__add__, endings)]
+        return [*map(self.key, rows)]
 
     def describe(self, row: Values) -> str:
         """Formats the key's columns and values as PostgreSQL's errors do."""

@@ -227,7 +227,7 @@ class Queries:
 
     def select_with_timeout(self, parameters: Sequence[str | None]) -> Select:
         def working_time() -> float:
-            return asyncio.get_running_loop().time() - self._loading_s
+            return self._state.node.watchdog.loop.time() - self._loading_s
 
         until = working_time() + self._state.timeout_s
 

@@ -82,7 +82,8 @@ class Session(SessionState):
         answer = await self._run_as_statement(partial(self._dispatch_with_cut_names, statement, parameters))
         if statement.verb in COUNTED:
             self.node.statement_counts[self.way] += 1
-        return replace(answer, deferred=added) if (added := len(self.transaction.steps) - steps) else answer
+        answer.deferred = len(self.transaction.steps) - steps
+        return answer
 
     async def wait_while_paused(self, text: str, holds_reads: bool = True) -> None:
         """Returns when CLIENT PAUSE lets the statement begin. The node's deadline does not apply. Raises SqlError."""

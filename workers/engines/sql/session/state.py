@@ -195,7 +195,8 @@ class SessionState:
     async def require_table_access(self, name: str, verbs: list[str], needs_rows: bool = True) -> Table:
         """The table, if the user may run statements with these verbs on it. Raises SqlError."""
         asked = MayWrite(self.user, name, verbs, self.block.transaction_id)
-        visible = await self._check_tables_unclaimed(await self.node.may_write(asked))
+        if (visible := await self.node.may_write(asked)).blocks:
+            await self._check_tables_unclaimed(visible)
         if not visible.tables and not visible.hidden and await self.has_new_table(frozenset([name]), visible):
             visible = await self._check_tables_unclaimed(await self.node.may_write(asked))
         if visible.hidden:

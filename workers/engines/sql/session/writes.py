@@ -149,7 +149,8 @@ class Writes:
                 raise
             finally:
                 transaction.is_one_statement = False
-            await self._refuse_owned_table_keys(steps[0].table, steps[0].rows)
+            if (table := steps[0].table) is not None and not table.is_owned:
+                await self._refuse_owned_table_keys(steps[0].rows)
             self._state.check_cancelled()
             await transaction.lock_and_verify(steps, at_once)
             transaction.add_steps(steps)
@@ -160,7 +161,7 @@ class Writes:
     async def retry_conflicts(self, attempt: Callable[[], Awaitable[T]], commits: bool) -> T:
         """Retries after conflicts. An attempt keeps the locks of the earlier ones. Waits for locks do not count towards
         the time limit, and a change of leader that has used it up is followed by another attempt."""
-        loop, locks = asyncio.get_running_loop(), self._state.locks
+        loop, locks = self._state.node.watchdog.loop, self._state.locks
         until, pause_s = loop.time() + self._state.timeout_s * RETRY_SHARE - locks.waited_s, CONFLICT_S
         attempts = 0
         while True:
@@ -191,10 +192,8 @@ class Writes:
                 await asyncio.sleep(random.uniform(0, pause_s))
                 pause_s = min(2 * pause_s, CONFLICT_S_MAX)
 
-    async def _refuse_owned_table_keys(self, table: Table | None, keys: Iterable[str]) -> None:
+    async def _refuse_owned_table_keys(self, keys: Iterable[str]) -> None:
         """Refuses writes to an owned table's keys through a table over a prefix, which the worker would allow."""
-        if table is None or table.is_owned:
-            return
         if names := {found[1] for key in keys if (found := OWNED_KEY.match(key))}:
             visible = await self._state.node.visible_tables(self._state.user, frozenset(map(str.lower, names)), 0)
             if visible.blocks:

@@ -218,13 +218,15 @@ class KeyClient:
         if isinstance(replies, ErrorReply) and replies.line.startswith((b"-UNKNOWN", b"-DEADLINE")):
             raise SqlError(*UNKNOWN)
         _raise_errors([*queued, replies])
-        if failed := [reply for reply in replies if isinstance(reply, ErrorReply)]:
+        if ErrorReply in map(type, replies):
+            failed = [reply for reply in replies if isinstance(reply, ErrorReply)]
             message = f"{len(failed)} of {len(replies)} commands of the commit failed, and the others were applied"
             raise SqlError("58000", message, str(failed[0]))
 
 
 def _build_watch_commands(names: Iterable[bytes]) -> list[Command]:
-    listed = [*names]
+    if 0 < len(listed := [*names]) <= WATCH_KEYS:
+        return [(b"WATCH", *listed)]
     return [(b"WATCH", *listed[at : at + WATCH_KEYS]) for at in range(0, len(listed), WATCH_KEYS)]
 
 
@@ -250,7 +252,6 @@ def _checked_replies(replies: list[Any]) -> list[Any]:
 
 
 def _raise_errors(replies: list[Any]) -> list[Any]:
-    for reply in replies:
-        if isinstance(reply, ErrorReply):
-            raise to_sql_error(Refused(str(reply)))
+    if ErrorReply in map(type, replies):
+        raise to_sql_error(Refused(str(next(reply for reply in replies if isinstance(reply, ErrorReply)))))
     return replies

@@ -26,6 +26,7 @@ from workers.engines.sql.txn.marks import NEVER_HOLDS, KeyClient, Marks, is_pref
 MarkedKey = tuple[bytes, bytes]  # a key, and the mark under which a statement has read it
 
 DUMPS_MAX = 256  # the keys whose values are read at once
+UNHASHED_BYTES = 128  # a short reply is its own digest
 MISSING = b""  # the digest of a key that does not exist
 
 
@@ -35,7 +36,8 @@ def has_value(name: bytes) -> bool:
 
 
 def _digest(reply: Any) -> bytes:
-    return hashlib.sha256(msgpack.encode(reply)).digest()
+    data = msgpack.encode(reply)
+    return data if len(data) <= UNHASHED_BYTES else hashlib.sha256(data).digest()
 
 
 class MarkRenewal:
@@ -48,9 +50,12 @@ class MarkRenewal:
         self._reads = dict[MarkedKey, Command]()  # the commands whose replies were digested, where that was not DUMP
         self._renewed = dict[MarkedKey, bytes]()
 
-    def latest_marks(self, marked: Iterable[MarkedKey]) -> Marks:
+    def latest_marks(self, marked: Collection[MarkedKey]) -> Marks:
         """The marks that must hold now. A key that has two different ones must be renewed first."""
-        found: Marks = {}
+        found: Marks = dict(marked)
+        if len(found) == len(marked) and not self._renewed:
+            return found
+        found.clear()
         for one in marked:
             mark = self._renewed.get(one, one[1])
             if found.setdefault(one[0], mark) != mark:

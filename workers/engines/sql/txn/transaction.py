@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import chain
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -32,6 +33,7 @@ from workers.engines.sql.locks.session_locks import (
     table_lock_name,
 )
 from workers.engines.sql.locks.table import Strength
+from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.locking import LockMode
 from workers.engines.sql.plan.statements import TableRead
 from workers.engines.sql.run.execute import UncommittedRows
@@ -152,7 +154,7 @@ class StatementStep:
 
     @property
     def size(self) -> int:
-        return sum([sum(map(len, command)) + FRAME_BYTES * len(command) for command in self.commands])
+        return sum(map(len, chain.from_iterable(self.commands))) + FRAME_BYTES * sum(map(len, self.commands))
 
     @property
     def versions_to_check(self) -> Marks:
@@ -209,6 +211,11 @@ class Transaction:
     @property
     def has_written(self) -> bool:
         return bool(self._rows)
+
+    @property
+    def written_rows(self) -> Iterable[dict[str, Texts | None]]:
+        """The rows of each written table."""
+        return self._rows.values()
 
     @property
     def has_watched_keys(self) -> bool:
@@ -358,7 +365,7 @@ class Transaction:
         if not (locks and step.locks_early and step.table) or step.taken or len(keys) > EARLY_KEYS_MAX:
             return
         table_lock = table_lock_name(step.table.name)
-        if self.is_isolated or not locks.not_yet_held({table_lock: Strength.UPDATE}):
+        if self.is_isolated or locks.holds_exclusively(table_lock):
             return
         wanted = {table_lock: Strength.SHARE}
         for key, strength in keys.items():
@@ -396,13 +403,12 @@ class Transaction:
 
     def note_row(self, step: StatementStep, read: Command, reply: Any) -> None:
         """Lets the reply to a read of a whole row stand for the row when its mark is renewed."""
-        if self.outlasts_statement and step.locks_early and not self.is_isolated:
+        if step.locks_early and not self.is_isolated:
             self._renewal.note_reply((read[1], step.taken[read[1]]), read, reply)
 
     def note_missing_key(self, step: StatementStep, name: bytes) -> None:
         """Says that the step has learnt from a key's mark that it does not exist."""
-        if self.outlasts_statement:
-            self._renewal.note_missing((name, step.taken[name]))
+        self._renewal.note_missing((name, step.taken[name]))
 
     async def compute_step(self, step: StatementStep, computation: Awaitable[None]) -> None:
         """Awaits the computation that fills the step. Raises StaleRead if it has skipped a row or failed because of
@@ -468,19 +474,24 @@ class Transaction:
 
     def add_step(self, step: StatementStep) -> None:
         marks = step.versions_to_check
-        new = {name: mark for name, mark in marks.items() if name not in self._checked}
-        parents = {name for name in step.parents if name not in self._referenced and name not in self._checked}
-        count = len(self._checked) + len(self._referenced) + len(parents | new.keys())
+        new = {name: mark for name, mark in marks.items() if name not in self._checked} if self._checked else marks
+        parents = [
+            name for name in step.parents if not (name in self._referenced or name in self._checked or name in new)
+        ]
+        count = len(self._checked) + len(self._referenced) + len(parents) + len(new)
         if self._size + (size := step.size) > BYTES_MAX or count > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
         self._steps.append(step)
         self._checked |= new
-        self._checked_again.update(marks.items() - new.items())
-        self._referenced |= parents
-        self._referenced.difference_update(new)
+        if len(new) < len(marks):
+            self._checked_again.update(marks.items() - new.items())
+        if parents or self._referenced:
+            self._referenced.update(parents)
+            self._referenced.difference_update(new)
         self._size += size
         self._timing = self._timing if step.timing is None else step.timing
-        self._restarts |= dict.fromkeys(step.sequences, step)
+        for key in step.sequences:
+            self._restarts[key] = step
         self.members.note(step.commands)
         for entry, members in step.entries.items():
             self.entries.setdefault(entry, {}).update(members)
@@ -488,7 +499,8 @@ class Transaction:
             self._tables[step.table.number] = step.table
             self._rows.setdefault(step.table.number, {}).update(step.rows)
             self.inserted |= step.inserted
-            self.columns |= {(step.table.number, place) for place in step.columns}
+            for place in step.columns:
+                self.columns.add((step.table.number, place))
 
     async def next_sequence_values(self, sequence: ColumnSequence, count: int) -> range:
         """Draws `count` values from a sequence. A sequence that this transaction restarted is counted locally."""
@@ -678,9 +690,13 @@ class Transaction:
             self.at_end = None
 
     def _build_commit_commands(self, steps: list[StatementStep]) -> list[Command]:
-        lasts = {key: step.sequences[key] for key, step in self._restarts.items()}
-        counters = [(b"SET", key.encode(), b"%d" % last) for key, last in lasts.items() if last]
-        return [*(command for step in steps for command in step.commands), *counters]
+        commands = list[Command]()
+        for step in steps:
+            commands += step.commands
+        for key, step in self._restarts.items():
+            if last := step.sequences[key]:
+                commands.append((b"SET", key.encode(), b"%d" % last))
+        return commands
 
     async def commit_undoably(self, log: UndoLog) -> None:
         """Logs how to undo the writes, and then commits them."""
@@ -761,37 +777,50 @@ def _locks_for_steps(steps: Sequence[StatementStep], locks: SessionLocks) -> Wan
     """The rows of a table that the session holds exclusively need no locks."""
     tables = set[str]()
     keys = list[tuple[str, Strength]]()
-    changed_rows = set[str]()
-    exclusive_prefixes = set[str]()
+    changed_rows = list[str]()
+    exclusive_prefixes: tuple[str, ...] = ()
+    all_dependencies = set[Dependencies]()
     for step in steps:
-        keys += [(name.decode(), Strength.KEY_SHARE) for name in step.parents]
+        all_dependencies.add(step.dependencies)
+        for name in step.parents:
+            keys.append((name.decode(), Strength.KEY_SHARE))
         if step.table is None:
             continue
-        if locks.not_yet_held({table_lock_name(step.table.name): Strength.UPDATE}):
-            tables.add(step.table.name)
-            keys += _written_keys(step, step.table).items()
-            changed_rows.update(key for key in step.rows if key_exists(step.taken.get(key.encode(), NEVER_HOLDS)))
-        else:
-            exclusive_prefixes.add(step.table.prefix)
-    for dependencies in {step.dependencies for step in steps}:
+        if locks.holds_exclusively(table_lock_name(step.table.name)):
+            exclusive_prefixes += (step.table.prefix,)
+            continue
+        tables.add(step.table.name)
+        unique_prefixes, has_random_keys = _locked_keys(step.table)
+        for entry in step.entries:
+            if entry.startswith(unique_prefixes):
+                keys.append((entry, Strength.UPDATE))
+        for key, row in step.rows.items():
+            if key not in step.inserted:  # an update that keeps a row's key lets others refer to the row
+                keys.append((key, Strength.UPDATE if row is None else Strength.NO_KEY_UPDATE))
+            elif has_random_keys:  # no other session can name such a new row
+                continue
+            else:
+                keys.append((key, Strength.UPDATE))
+            if key_exists(step.taken.get(key.encode(), NEVER_HOLDS)):
+                changed_rows.append(key)
+    for dependencies in all_dependencies:
         tables |= dependencies.tables
-        keys += [one for one in dependencies.rows.items() if not one[0].startswith(tuple(exclusive_prefixes))]
+        for locked_row in dependencies.rows.items():
+            if not locked_row[0].startswith(exclusive_prefixes):
+                keys.append(locked_row)
     wanted = dict.fromkeys(sorted(map(table_lock_name, tables)), Strength.SHARE)
-    wanted |= {key_lock_name(key): strength for key, strength in sorted(keys)}  # a key's strongest mode comes last
-    return wanted | dict.fromkeys(map(change_lock_name, sorted(changed_rows)), Strength.UPDATE)
+    for key, strength in sorted(keys):  # a key's strongest mode comes last
+        wanted[key_lock_name(key)] = strength
+    for key in sorted(changed_rows):
+        wanted[change_lock_name(key)] = Strength.UPDATE
+    return wanted
 
 
-def _written_keys(step: StatementStep, table: Table) -> dict[str, Strength]:
-    """The locks on a step's rows and unique values. An update that keeps a row's key lets others refer to the row."""
-    unique = tuple(index_prefix(table.name, one.number) for one in table.indexes if one.is_unique)
-    found = {entry: Strength.UPDATE for entry in step.entries if entry.startswith(unique)}
-    has_random_keys = table.is_owned and all(index.number for index in table.indexes)
-    for key, row in step.rows.items():
-        if key not in step.inserted:
-            found[key] = Strength.UPDATE if row is None else Strength.NO_KEY_UPDATE
-        elif not has_random_keys:  # no other session can name such a new row
-            found[key] = Strength.UPDATE
-    return found
+@cached_on_argument
+def _locked_keys(table: Table) -> tuple[tuple[str, ...], bool]:
+    """The prefixes of the table's unique values, and whether its rows have random keys."""
+    unique_prefixes = tuple(index_prefix(table.name, one.number) for one in table.indexes if one.is_unique)
+    return unique_prefixes, table.is_owned and all(index.number for index in table.indexes)
 
 
 def _names_to_watch(read: TableRead) -> Iterable[bytes]:

@@ -22,7 +22,7 @@ from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, 
 from workers.engines.sql.values.parameters import format_array, parse_array
 from workers.engines.sql.values.result_types import extension_type_name, unpadded_texts
 from workers.engines.sql.values.rows import encode_column, shortest_float_texts
-from workers.engines.sql.values.scalars import MOMENT, READERS, ZONED, UnsupportedByPlan, normalize_text
+from workers.engines.sql.values.scalars import LIMITS, MOMENT, READERS, ZONED, UnsupportedByPlan, normalize_text
 from workers.engines.sql.wire import Dialect
 
 Texts = list[str | None]
@@ -50,10 +50,13 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
         exact = normalize_values(given, table, structs.replace(column, precision=None), dialect)
         return [text and round_timestamp(text, column.precision) for text in exact]
     given = assignment.coerce_to_column(given, column) if table.is_owned else given
+    if len(given) > FEW_VALUES and _are_normal(given, column):
+        return given
     if column.type == "VARCHAR":
         return [None if text is None else _checked_text(text, table, column) for text in given]
     if column.type in OWNED_TYPES.values():
-        return [None if text is None else canonical_text(text, column) for text in given]
+        spellings = {text: None if text is None else canonical_text(text, column) for text in dict.fromkeys(given)}
+        return [*map(spellings.__getitem__, given)]
     if column.type in INTEGERS:
         with suppress(UnsupportedByPlan):
             return [None if text is None else str(READERS[column.type](text)) for text in given]
@@ -82,6 +85,18 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
     if pa.types.is_floating(values.type):  # this spelling is in the keys of stored rows and index entries
         return list(shortest_float_texts(values).to_pylist())
     return column_values_as_text(values)
+
+
+def _are_normal(given: Texts, column: Column) -> bool:
+    """A quick test of many texts or integers, which mostly need no change."""
+    texts = [text for text in given if text is not None]
+    if column.type == "VARCHAR" and not (column.labels or column.is_json):
+        return not column.chars_max or max(map(len, texts), default=0) <= column.chars_max
+    if texts and (limit := LIMITS.get(column.type)):
+        with suppress(ValueError):
+            numbers = [*map(int, texts)]
+            return -limit <= min(numbers) and max(numbers) < limit and [*map(str, numbers)] == texts
+    return False
 
 
 def _normalize_arrays(given: Texts, table: Table, column: Column, dialect: Dialect) -> Texts:

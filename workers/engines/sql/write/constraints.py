@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Collection, Iterable, Sequence
+from itertools import repeat
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
@@ -32,6 +33,8 @@ from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
 from workers.engines.sql.values.ordered_keys import Entry, entry_commands, new_entries, ordered_indexes
 from workers.engines.sql.values.storing import Texts
 
+RANDOM_KEY_BYTES = 16
+
 
 class RowChange(NamedTuple):
     """A row before and after a write."""
@@ -46,10 +49,15 @@ def violation_error(code: str, message: str, table: str, **fields: str) -> SqlEr
     return SqlError(code, message).with_fields(schema="public", table=table, **fields)
 
 
+@cached_on_argument
+def _required_columns(table: Table) -> list[int]:
+    return [place for place, column in enumerate(table.columns) if column.not_null]
+
+
 def check_not_null(table: Table, rows: Sequence[Texts]) -> None:
     """Raises SqlError."""
-    required = [place for place, column in enumerate(table.columns) if column.not_null]
-    for place in (place for row in rows for place in required if row[place] is None):
+    required = _required_columns(table)
+    for place in [place for row in rows if None in row for place in required if row[place] is None]:
         what = f'column "{table.columns[place].name}" of relation "{table.name}"'
         message = f"null value in {what} violates not-null constraint"
         raise violation_error("23502", message, table.name, column=table.columns[place].name)
@@ -78,6 +86,15 @@ def deletions(rows: dict[str, Texts]) -> list[RowChange]:
     return [RowChange(key, row, None) for key, row in rows.items()]
 
 
+def insertions(rows: Iterable[Texts]) -> list[RowChange]:
+    return [RowChange("", None, row) for row in rows]
+
+
+@cached_on_argument
+def _value_set_indexes(table: Table) -> list[tuple[Index, IndexKeyBuilder]]:
+    return [(index, key_builder(table, index)) for index in table.indexes if index.has_value_sets]
+
+
 @cached_on_argument
 def _primary_key(table: Table) -> tuple[Index, IndexKeyBuilder] | tuple[None, None]:
     return next(((one, key_builder(table, one)) for one in table.indexes if not one.number), (None, None))
@@ -90,47 +107,87 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
     if not changes:
         return []
     _depend_on_old_rows(step, table, changes)
-    primary, of_primary = _primary_key(table)
-    keys = [
-        "" if new is None else (of_primary and of_primary.key(new)) or key or table.prefix + secrets.token_hex(16)
-        for key, _, new in changes
-    ]
-    moved = [(key, one.new) for key, one in zip(keys, changes, strict=True) if one.new is not None and key != one.key]
-    gone = [one.key for key, one in zip(keys, changes, strict=True) if one.key and key != one.key]
-    claimed = [
-        one
-        for index in table.indexes
-        if index.has_value_sets
-        for one in _update_index_entries(step, index, changes, keys)
-    ]
-    references = [*_changed_references(table, changes)]
-    parents = [one.parent_entry for one in references if one.is_new and not reader.is_check_deferred(one)]
-    new_values = dict.fromkeys([*(key for key, _ in moved if primary), *(one[0] for one in claimed)], Strength.UPDATE)
-    if step.locks_early and all(map(is_row_key, parents)):  # an entry does not tell which row will be locked
-        await reader.lock_before_reads(dict.fromkeys(parents, Strength.KEY_SHARE) | new_values)
-    await reader.load_rows_and_entries(entries=[*new_values, *parents], unused=new_values)
+    keys = _keys_after_changes(table, changes)
+    moved = list[tuple[str, Texts]]()  # the rows that get a new key
+    gone = list[str]()
+    for key, (old_key, _, new) in zip(keys, changes, strict=True):
+        if key != old_key:
+            if new is not None:
+                moved.append((key, new))
+            if old_key:
+                gone.append(old_key)
+    claimed = list[tuple[str, Index, Texts]]()
+    for index, entries in _value_set_indexes(table):
+        claimed += _update_index_entries(step, index, entries, changes, keys)
+    references = [*_changed_references(table, changes)] if table.foreign_keys or table.referrers else []
+    if moved or claimed or references:
+        await _read_new_values(reader, moved, claimed, references)
     await reader.watch_table_definition(keys[0] or changes[0].key)
-    step.rows.update(dict.fromkeys(gone))
-    for key, row in moved:
-        reader.depend_on_unique_value(key)
-        if primary and reader.row_keys_in_index_entry(key):
-            await reader.check_stale_reads()
-            raise duplicate_key_error(table, primary, row)
-        step.rows[key] = row
-        step.inserted.add(key)
+    if gone:
+        step.rows.update(dict.fromkeys(gone))
+        step.commands += [(b"DEL", key.encode()) for key in gone]
+    if moved:
+        await _take_new_keys(reader, moved)
     for entry, index, row in claimed:
         reader.lock(entry)
         reader.depend_on_unique_value(entry)
         if len(reader.row_keys_in_index_entry(entry)) > 1:
             await reader.check_stale_reads()
             raise duplicate_key_error(table, index, row)
-    step.commands += [(b"DEL", key.encode()) for key in gone]
-    for key, (old_key, old, new) in zip(keys, changes, strict=True):
-        if new is not None:
-            step.rows[key] = new
-            step.commands += row_write_commands(table, key, old if key == old_key else None, new)
-    step.commands += index_entry_commands(step) + ordered_entry_commands(table, changes, keys)
+    if len(moved) == len(changes):
+        step.commands += _new_row_commands(table, moved)
+    else:
+        for key, (old_key, old, new) in zip(keys, changes, strict=True):
+            if new is not None:
+                step.rows[key] = new
+                step.commands += row_write_commands(table, key, old if key == old_key else None, new)
+    if step.entries:
+        step.commands += index_entry_commands(step)
+    step.commands += ordered_entry_commands(table, changes, keys)
     return references
+
+
+def _keys_after_changes(table: Table, changes: Sequence[RowChange]) -> list[str]:
+    """A deleted row has an empty key, and a new one without a primary key a random one."""
+    names = _primary_key(table)[1]
+    named = names.keys([one.new for one in changes]) if names else [None] * len(changes)
+    keys = ["" if new is None else name or key for name, (key, _, new) in zip(named, changes, strict=True)]
+    if "" in keys and (unnamed := [at for at, one in enumerate(changes) if not keys[at] and one.new is not None]):
+        digits = secrets.token_bytes(RANDOM_KEY_BYTES * len(unnamed)).hex(" ", RANDOM_KEY_BYTES)
+        for at, ending in zip(unnamed, digits.split(), strict=True):
+            keys[at] = table.prefix + ending
+    return keys
+
+
+async def _read_new_values(
+    reader: CachingRowReader,
+    moved: list[tuple[str, Texts]],
+    claimed: list[tuple[str, Index, Texts]],
+    references: list[ForeignKeyChange],
+) -> None:
+    """Finds out in one round trip whether new unique values are taken, and whether the parent rows exist."""
+    new_keys = [key for key, _ in moved] if _primary_key(table_being_written(reader))[0] else []
+    new_values = dict.fromkeys(new_keys + [entry for entry, _, _ in claimed], Strength.UPDATE)
+    parents = [one.parent_entry for one in references if one.is_new and not reader.is_check_deferred(one)]
+    if reader.step.locks_early and all(map(is_row_key, parents)):  # an entry does not tell which row will be locked
+        await reader.lock_before_reads(dict.fromkeys(parents, Strength.KEY_SHARE) | new_values)
+    await reader.load_rows_and_entries(entries=[*new_values, *parents], unused=new_values)
+
+
+async def _take_new_keys(reader: CachingRowReader, moved: list[tuple[str, Texts]]) -> None:
+    """Adds the rows to the step. Raises SqlError if a key is taken."""
+    table, step, rows = table_being_written(reader), reader.step, dict(moved)
+    if (primary := _primary_key(table)[0]) and len(rows) == len(moved) and reader.are_unused(rows):
+        step.dependencies.holders.update(dict.fromkeys(rows))
+    elif primary:
+        for key, row in moved:
+            reader.depend_on_unique_value(key)
+            if reader.row_keys_in_index_entry(key):
+                await reader.check_stale_reads()
+                raise duplicate_key_error(table, primary, row)
+            step.rows[key] = row
+    step.rows.update(rows)
+    step.inserted.update(rows)
 
 
 @cached_on_argument
@@ -155,36 +212,41 @@ def only_lock_of_change(table: Table, assigned: Collection[str]) -> Strength | N
     return None if any(index.is_unique and index.number for index in table.indexes) else Strength.UPDATE
 
 
+def _are_equal(old: Texts, new: Texts, places: Iterable[int]) -> bool:
+    for place in places:  # noqa: SIM110 - a generator costs more than the comparisons
+        if old[place] != new[place]:
+            return False
+    return True
+
+
 def _depend_on_old_rows(step: StatementStep, table: Table, changes: Sequence[RowChange]) -> None:
-    places = _referable_columns(table)
     for key, old, new in changes:
         if old is not None:
-            keeps_keys = new is not None and all(old[place] == new[place] for place in places)
+            keeps_keys = new is not None and (new is old or _are_equal(old, new, _referable_columns(table)))
             step.dependencies.add_row(key, Strength.NO_KEY_UPDATE if keeps_keys else Strength.UPDATE)
 
 
 def ordered_entry_commands(table: Table, changes: Sequence[RowChange], keys: list[str]) -> list[Command]:
     """`keys` has the rows' keys after the changes."""
-    if len(new_rows := [new for _, old, new in changes if new and old is None]) == len(changes) > 1:
+    if len(changes) > 1 and len(new_rows := [new for _, old, new in changes if new and old is None]) == len(changes):
         return entry_commands(new_entries(table, keys, new_rows))
     before, after = set[Entry](), set[Entry]()
     for index in ordered_indexes(table):
         for key, (old_key, old, new) in zip(keys, changes, strict=True):
-            if old and new and key == old_key and all(old[place] == new[place] for place in index.places):
+            if old and new and key == old_key and _are_equal(old, new, index.places):
                 continue
             if old is not None:
                 before.add(index.entry(old_key, old))
             if new is not None:
                 after.add(index.entry(key, new))
-    return entry_commands(after, before - after)
+    return entry_commands(after, before - after) if before or after else []
 
 
 def _update_index_entries(
-    step: StatementStep, index: Index, changes: Sequence[RowChange], keys: list[str]
+    step: StatementStep, index: Index, entries: IndexKeyBuilder, changes: Sequence[RowChange], keys: list[str]
 ) -> list[tuple[str, Index, Texts]]:
     """Notes the index's changes in the step. Returns the entries that must not have a second row."""
-    assert step.table is not None
-    entry_of, claimed = key_builder(step.table, index).key, list[tuple[str, Index, Texts]]()
+    entry_of, claimed = entries.key, list[tuple[str, Index, Texts]]()
     for key, (old_key, old, new) in zip(keys, changes, strict=True):
         before, after = entry_of(old), entry_of(new)
         if (before, old_key) == (after, key):
@@ -206,6 +268,22 @@ def index_entry_commands(step: StatementStep) -> list[Command]:
     ]
 
 
+def _new_row_commands(table: Table, rows: list[tuple[str, Texts]]) -> list[Command]:
+    """Rows that have values in the same columns are encoded column by column."""
+    if len(rows) > 1 and not table.filling:
+        keys, values = zip(*rows, strict=True)
+        words = list[Iterable[bytes]]()
+        for field, texts in zip(table.encoded_paths, zip(*values, strict=True), strict=False):
+            if None not in texts:
+                words += repeat(field), map(str.encode, texts)
+            elif texts.count(None) < len(rows):
+                words.clear()
+                break
+        if words:
+            return [*zip(repeat(b"HSET"), map(str.encode, keys), *words)]
+    return [command for key, row in rows for command in row_write_commands(table, key, None, row)]
+
+
 def row_write_commands(table: Table, key: str, old: Texts | None, new: Texts) -> list[Command]:
     if old is None and not table.filling:
         words = [b"HSET", key.encode()]
@@ -218,7 +296,7 @@ def row_write_commands(table: Table, key: str, old: Texts | None, new: Texts) ->
     fields = {one.path: text for one, text, was in zip(table.columns, new, before, strict=True) if text != was}
     if old is None:
         fields |= table.filling
-    if all(text is None for text in new):
+    if new.count(None) == len(new):
         fields[PRESENCE] = ""
     pairs = [word.encode() for path, text in fields.items() if text is not None for word in (path, text)]
     gone = [path.encode() for path, text in fields.items() if text is None]

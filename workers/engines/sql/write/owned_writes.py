@@ -51,7 +51,7 @@ from workers.engines.sql.values import assignment, storing
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write import constraints, per_row
-from workers.engines.sql.write.constraints import RowChange, deletions
+from workers.engines.sql.write.constraints import RowChange, deletions, insertions
 from workers.engines.sql.write.referential_actions import Children, run_actions
 from workers.engines.sql.write.writes import (
     NotePlan,
@@ -127,19 +127,20 @@ class OwnedTableWriter:
 
     async def stage_changes(self, reader: CachingRowReader, changes: list[RowChange]) -> list[ForeignKeyChange]:
         """Adds the changes to the reader's step. Returns the references whose actions and checks must follow."""
-        return await self._references_to_enforce(await constraints.stage_row_changes(reader, changes))
+        references = await constraints.stage_row_changes(reader, changes)
+        return references and await self._references_to_enforce(references)
 
     async def _finish_statement(
         self, reader: CachingRowReader, changes: list[RowChange], alias: str, returning: Expression
     ) -> None:
         step = reader.step
-        references = await self.stage_changes(reader, changes)
-        if self.children and any(one.action for one in references):
-            reader, references = await run_actions(reader, references, self.children)
-        step.references = [one for one in references if self._transaction.is_check_deferred(one)]
-        await constraints.check_foreign_keys(
-            reader, [one for one in references if not self._transaction.is_check_deferred(one)]
-        )
+        if references := await self.stage_changes(reader, changes):
+            if self.children and any(one.action for one in references):
+                reader, references = await run_actions(reader, references, self.children)
+            step.references = [one for one in references if self._transaction.is_check_deferred(one)]
+            await constraints.check_foreign_keys(
+                reader, [one for one in references if not self._transaction.is_check_deferred(one)]
+            )
         step.count = len(changes)
         if returning:
             step.result = await self.compute_returning(changes, alias, returning, step)
@@ -259,11 +260,11 @@ class OwnedTableWriter:
         arbiters = self._on_conflict_indexes(insert)
 
         async def changes(reader: CachingRowReader, part: range) -> list[RowChange]:
-            given = {
-                place: dict(enumerate(storing.column_values_as_text(values[part.start : part.stop]), part.start))
+            whole = {
+                place: storing.column_values_as_text(values[part.start : part.stop])
                 for place, values in queried.items()
             }
-            rows = await self._build_new_rows(given or cells, part)
+            rows = await self._build_new_rows(whole, cells, part)
             return await self._resolve_conflicts(reader, insert, arbiters, rows)
 
         return PendingRows(count, changes)
@@ -274,13 +275,13 @@ class OwnedTableWriter:
         await self._finish_statement(reader, await pending.changes(reader, range(pending.total)), "", ABSENT)
 
     def rows_to_copy(self, names: list[str], values: list[Texts]) -> PendingRows:
-        by_column = zip(self._column_positions(names or self._names), values, strict=False)
-        cells = {place: dict(enumerate(texts)) for place, texts in by_column}
-        for column in (self.table.columns[place] for place in cells if self.table.columns[place].expression):
+        given = dict(zip(self._column_positions(names or self._names), values, strict=False))
+        for column in (self.table.columns[place] for place in given if self.table.columns[place].expression):
             raise SqlError("42P10", f'column "{column.name}" is a generated column', "COPY cannot write it")
 
         async def changes(_: CachingRowReader, part: range) -> list[RowChange]:
-            return [RowChange("", None, row) for row in await self._build_new_rows(cells, part)]
+            whole = {place: texts[part.start : part.stop] for place, texts in given.items()}
+            return insertions(await self._build_new_rows(whole, {}, part))
 
         return PendingRows(len(values[0]), changes)
 
@@ -315,23 +316,27 @@ class OwnedTableWriter:
                 cells.setdefault(place, {})[number] = storing.column_values_as_text(value)[0]
         return cells
 
-    async def _build_new_rows(self, cells: Cells, part: range) -> list[Texts]:
+    async def _build_new_rows(self, whole: dict[int, Texts], cells: Cells, part: range) -> list[Texts]:
+        """`whole` has the columns that are given for all rows of the part. Other values are cells or defaults."""
         columns: list[Texts] = []
         for place, column in enumerate(self.table.columns):
-            given = cells.get(place, {})
-            missing = sum(at not in given for at in part)
-            defaults = iter(await self.default_values(column, missing) if missing else ())
-            columns.append(self._normalize_values(place, [given[at] if at in given else next(defaults) for at in part]))
-        rows = [list(row) for row in zip(*columns, strict=True)]
+            if (texts := whole.get(place)) is None:
+                given = cells.get(place, {})
+                texts = [given[at] for at in part if at in given]
+                if len(texts) < len(part):
+                    defaults = iter(await self.default_values(column, len(part) - len(texts)))
+                    texts = [given[at] if at in given else next(defaults) for at in part]
+            columns.append(self._normalize_values(place, texts))
+        rows: list[Texts] = [*map(list, zip(*columns, strict=True))]
         await self._compute_generated_columns(rows)
         await self._check_row_constraints(rows)
         return rows
 
     def _on_conflict_indexes(self, insert: Insert) -> list[Index]:
         """The indexes whose conflicts ON CONFLICT handles."""
-        unique = [index for index in self.table.indexes if index.is_unique and index.is_ready]
         if insert.on_conflict is None:
             return []
+        unique = [index for index in self.table.indexes if index.is_unique and index.is_ready]
         if insert.conflict_constraint:
             found = [one for one in unique if one.name.lower() == insert.conflict_constraint]
             if not found:
@@ -359,9 +364,9 @@ class OwnedTableWriter:
         self, reader: CachingRowReader, insert: Insert, arbiters: list[Index], rows: list[Texts]
     ) -> list[RowChange]:
         """Applies ON CONFLICT, and returns the changes in the order of the proposed rows."""
-        update, projections = insert.on_conflict, [key_builder(self.table, index) for index in arbiters]
-        if update is None:
-            return [RowChange("", None, row) for row in rows]
+        if (update := insert.on_conflict) is None:
+            return insertions(rows)
+        projections = [key_builder(self.table, index) for index in arbiters]
         entries = [[entry for one in projections if (entry := one.key(row))] for row in rows]
         await reader.load_rows_and_entries(entries=[entry for some in entries for entry in some])
         changes, claimed, met = dict[int, RowChange](), set[str](), dict[str, int]()
