@@ -1,4 +1,5 @@
-"""Lets a test see the waits in a node's lock table, and pause a session at a chosen point of its commit.
+"""Lets a test see the waits in a node's lock table, pause a session at a chosen point of its commit, and put back
+former faults.
 
 `install` runs in the node's processes, and `LockProbes` in the test. They talk through files. The node has one worker.
 """
@@ -12,6 +13,11 @@ PAUSED_USER = "paused"  # its sessions have their own lease, as if they were at 
 PAUSED_PLACE = (1000, 0)
 TRANSACTION_BYTES = 20_000  # more makes a large write
 POLL_S = 0.002
+NODE_FAULTS = (
+    "an insert is skipped without a wait",
+    "FOR KEY SHARE checks the whole row",
+    "a row is not read again after a wait",
+)
 
 
 class LockProbes:
@@ -21,9 +27,11 @@ class LockProbes:
         self.countdown = directory / "countdown"  # the number of points to pass before the pause
         self.pause = directory / "pause"  # exists during the pause; deleting it lets the session go on
         self.closed = directory / "closed"  # appears when the session has ended
+        self.faults = directory / "faults"  # has a file for each of NODE_FAULTS that is put back
 
     def node_environment(self, checkout: Path) -> dict[str, str]:
         self.waiters.touch()
+        self.faults.mkdir()
         program = f"from {__name__} import install\ninstall({str(self.directory)!r})\n"
         (self.directory / "sitecustomize.py").write_text(program)
         return {"PYTHONPATH": f"{self.directory}:{checkout}"}
@@ -36,6 +44,7 @@ def install(directory: str) -> None:
     probes = LockProbes(Path(directory))
     if "workers.engines.sql" in sys.orig_argv:
         _add_pause_points(probes)
+        _add_faults(probes)
     elif "--boot-fd" in sys.orig_argv:
         _publish_waiters(probes)
     else:
@@ -54,6 +63,17 @@ def _publish_waiters(probes: LockProbes) -> None:
         os.truncate(probes.waiters, len(leases._table._waiting))
 
     LeasedLockTable.apply_operations = apply_and_publish
+
+
+def _add_faults(probes: LockProbes) -> None:
+    from tests.sql.lock_faults import FAULTS
+
+    def switchable(fault, right, wrong):
+        return lambda *arguments: (wrong if (probes.faults / fault).exists() else right)(*arguments)
+
+    for fault in NODE_FAULTS:
+        owner, name, wrong = FAULTS[fault]
+        setattr(owner, name, switchable(fault, getattr(owner, name), wrong))
 
 
 def _add_pause_points(probes: LockProbes) -> None:

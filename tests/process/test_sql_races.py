@@ -1,13 +1,14 @@
 """Races between SQL sessions, in an order that the test chooses."""
 
 import itertools
+import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import psycopg
 import pytest
 
-from tests.process.lock_probes import PAUSED_USER, TRANSACTION_BYTES, LockProbes
+from tests.process.lock_probes import NODE_FAULTS, PAUSED_USER, TRANSACTION_BYTES, LockProbes
 from tests.process.node import ROOT, Node, wait_for
 from tests.process.postgresql import postgresql
 from tests.process.test_postgresql import again, connected
@@ -155,6 +156,20 @@ def test_random_interleavings(sessions, probes, level):
             interleaving.run_randomly(rng, 16)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", NODE_FAULTS)
+def test_random_interleavings_find_a_fault_that_is_put_back(sessions, probes, fault):
+    (probes.faults / fault).touch()
+    try:
+        with pytest.raises(AssertionError, match="PostgreSQL: "):
+            for seed in range(1_000):
+                print("seed", seed)
+                with Interleaving(sessions, probes.count_waiters) as interleaving:
+                    interleaving.run_randomly(random.Random(seed), 16)
+    finally:
+        (probes.faults / fault).unlink()
+
+
 DELETE_PARENT = "DELETE FROM parents WHERE id = 1"
 RACES = [  # the statements of an open block, and then that of another session
     (DELETE_PARENT, "INSERT INTO parents VALUES (1, 3, 0) ON CONFLICT DO NOTHING"),
@@ -183,4 +198,27 @@ def test_an_outcome_waits_for_the_rows_that_decide_it(sessions, probes, first, s
         interleaving.run(0, "INSERT INTO plain VALUES (1, 2)")
         interleaving.run(0, f"BEGIN; {first}")
         interleaving.run(1, second)
+        interleaving.finish()
+
+
+LOCK_PARENT = "SELECT * FROM parents WHERE id = 1 FOR UPDATE"
+UPDATE_PARENT = "UPDATE parents SET n = 5 WHERE id = 1"
+BESIDE_A_WAITER = [  # a block's statement; one that waits for it; a session, and its statement that must not wait
+    (LOCK_PARENT, DELETE_PARENT, 0, DELETE_PARENT),
+    (LOCK_PARENT, DELETE_PARENT, 0, "DELETE FROM cascading WHERE parent = 1"),
+    (LOCK_PARENT, DELETE_PARENT, 0, "UPDATE by_code SET parent = 2 WHERE id = 1"),
+    (LOCK_PARENT, "UPDATE parents SET code = 3 WHERE id = 1", 0, "UPDATE parents SET code = 4 WHERE id = 1"),
+    (UPDATE_PARENT, "UPDATE parents SET code = 3 WHERE id = 1", 0, DELETE_PARENT),
+    (UPDATE_PARENT, DELETE_PARENT, 2, "INSERT INTO cascading VALUES (2, 1)"),
+]
+
+
+@pytest.mark.parametrize(("first", "waiting", "number", "last"), BESIDE_A_WAITER)
+def test_a_write_that_waits_for_a_row_is_in_nobodys_way(sessions, probes, first, waiting, number, last):
+    with Interleaving(sessions, probes.count_waiters) as interleaving:
+        interleaving.run(0, "INSERT INTO cascading VALUES (1, 1); INSERT INTO by_code VALUES (1, 1)")
+        interleaving.run(0, f"BEGIN; {first}")
+        interleaving.run(1, f"BEGIN; {waiting}")
+        sessions[1].has_waited = False  # which would excuse waits and deadlocks that PostgreSQL does not have
+        interleaving.run(number, last)
         interleaving.finish()

@@ -8,15 +8,12 @@ from contextlib import suppress
 import pytest
 
 from tests.seeds import rounds
+from tests.sql.lock_faults import FAULTS
 from tests.sql.simulated_cluster import Cluster, simulate
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.locks.session_locks import SessionLocks, key_lock_name
-from workers.engines.sql.locks.table import LockTable, Strength
-from workers.engines.sql.read.locking_reads import RowLocker
+from workers.engines.sql.locks.session_locks import key_lock_name
+from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.session.state import CommitMode
-from workers.engines.sql.txn import lock_loss, transaction
-from workers.engines.sql.txn.renewal import MarkRenewal
-from workers.engines.sql.txn.transaction import StatementStep, Transaction
 
 SCHEMA = [f"CREATE TABLE {name} (id int PRIMARY KEY, n int, writer int)" for name in ("counters", "guards")]
 ROWS = range(1, 10)
@@ -54,7 +51,9 @@ class Workload:
         await session.run_statement("UPDATE counters SET n = $1, writer = $2 WHERE id = $3", [*map(str, values)])
 
     async def increment(self, session, row, writer):
-        await session.run_statement("UPDATE counters SET n = n + 1, writer = $1 WHERE id = $2", [str(writer), str(row)])
+        """With the second condition, a block must read the row before it may wait for it."""
+        text = "UPDATE counters SET n = n + 1, writer = $1 WHERE id = $2" + self.rng.choice(["", " AND n >= 0"])
+        await session.run_statement(text, [str(writer), str(row)])
 
     async def under_guard(self, session, writer, row):
         session.mode = CommitMode.DEFERRED
@@ -204,49 +203,41 @@ def test_a_write_by_key_locks_once_and_reads_once(text, mode):
     assert simulate(main()) == {"lock table": 4, "store": 4 + commits}
 
 
-async def nothing(*_):
-    pass
+def test_a_block_waits_for_the_writer_of_its_row_and_then_reads_once():
+    async def main():
+        workload = Workload(1)
+        first, second = (workload.cluster.processes[0].session() for _ in range(2))
+        first.mode = second.mode = CommitMode.DEFERRED
+        text = "UPDATE counters SET n = n + 1 WHERE id = 1"
+        await first.run_statement(text)
+        workload.cluster.calls.clear()
+        waiting = asyncio.create_task(second.run_statement(text))
+        await asyncio.sleep(5)
+        assert not waiting.done() and workload.cluster.calls == {"lock table": 1}
+        await first.abort()
+        assert (await waiting).written == 1
+        assert workload.cluster.calls["store"] == 1
+
+    simulate(main())
 
 
-async def always(*_):
-    return True
-
-
-def commit_unfenced_if(condition):
-    async def commit(keys, locks, marks, commands, is_one_step):
-        await lock_loss.commit_while_locked(keys, None if condition(locks) else locks, marks, commands, is_one_step)
-
-    return commit
-
-
-def check_whole_rows(locker, marks):
-    locker._transaction.add_step(StatementStep(taken=marks, locked=marks))
-
-
-FAULTS = {  # what is replaced, and the run that finds it
-    "a lost advisory lock is not fenced": (
-        (transaction, "commit_while_locked", commit_unfenced_if(lambda locks: locks.relies_on_advisory)),
-        ("advisory locks", True),
-    ),
-    "a lost row lock is not fenced": (
-        (transaction, "commit_while_locked", commit_unfenced_if(lambda locks: not locks.relies_on_advisory)),
-        ("row locks", True),
-    ),
-    "the lock table is not asked": ((SessionLocks, "are_still_held", always), ("row locks", True)),
-    "a commit outlives its locks": ((lock_loss, "_stop_commit_under_way", nothing), ("advisory locks", True)),
-    "a changed row's mark is renewed": ((MarkRenewal, "_are_replies_unchanged", always), ("writes", True)),
-    "an insert is skipped without a wait": ((Transaction, "_confirm_dependencies", nothing), ("writes", False)),
-    "FOR KEY SHARE checks the whole row": ((RowLocker, "_add_step", check_whole_rows), ("writes", False)),
-    "a row is not read again after a wait": ((Transaction, "verify_steps", nothing), ("writes", False)),
-    "NOWAIT meets a release under way": ((LockTable, "brief_holders", lambda *_: set()), ("writes", False)),
+FINDING_RUNS = {  # by fault: the mix, and whether it is stormy
+    "a lost advisory lock is not fenced": ("advisory locks", True),
+    "a lost row lock is not fenced": ("row locks", True),
+    "the lock table is not asked": ("row locks", True),
+    "a commit outlives its locks": ("advisory locks", True),
+    "a changed row's mark is renewed": ("writes", True),
+    "an insert is skipped without a wait": ("writes", False),
+    "FOR KEY SHARE checks the whole row": ("writes", False),
+    "a row is not read again after a wait": ("writes", False),
+    "NOWAIT meets a release under way": ("writes", False),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_that_is_put_back_is_found(monkeypatch, fault):
-    replacement, run = FAULTS[fault]
-    monkeypatch.setattr(*replacement)
+    monkeypatch.setattr(*FAULTS[fault])
     with pytest.raises(AssertionError):
         for seed in range(200):
-            run_mix(seed, *run)
+            run_mix(seed, *FINDING_RUNS[fault])

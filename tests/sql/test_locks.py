@@ -56,7 +56,7 @@ def run_transactions(seed, is_ordered):
     for _ in range(200):
         session = rng.randrange(6)
         last = held[session][-1].locks[-1][0] if is_ordered and held[session] else ""
-        names = [name for name in rng.sample("abcde", rng.randint(1, 3)) if name > last]
+        names = [name for name in rng.sample(["a", "b", "key c", "key d", "key e"], rng.randint(1, 3)) if name > last]
         if rng.random() < (0.03 if session in waiting else 0.3):
             end(session)
         elif names and session not in waiting:
@@ -85,6 +85,21 @@ def test_a_reader_queues_behind_a_writer_unless_that_would_deadlock():
     assert [ticket for _, ticket, _ in table.outcomes] == [0, 1]
     table.acquire(0, Acquire(4, 1, [("b", SHARE)]))
     assert table.outcomes[2:] == [(0, 3, Outcome.GRANTED)]
+
+
+def test_a_request_for_a_row_passes_a_waiter_but_cannot_starve_it():
+    table = LockTable()
+
+    def is_granted(session, strength):
+        table.acquire(0, Acquire(session, session, [("key row", strength)]))
+        return (0, session, Outcome.GRANTED) in table.outcomes
+
+    assert is_granted(1, NO_KEY_UPDATE) and not is_granted(2, UPDATE)
+    assert is_granted(3, KEY_SHARE)
+    table.release(0, 1)
+    assert not is_granted(4, KEY_SHARE)
+    table.release(0, 3)
+    assert table.outcomes[-1] == (0, 2, Outcome.GRANTED)
 
 
 class Network:

@@ -1,7 +1,9 @@
 """The lock table: who holds each lock, who waits for it, and whether a wait is a deadlock. Pure.
 
 Invariant: two sessions never hold conflicting locks, and no cycle of waits outlasts the call that closed it. Waiters
-are served in their order of arrival, unless that order alone would cause a deadlock.
+are served in their order of arrival, unless that order alone would cause a deadlock. As in PostgreSQL, a request for a
+row passes the waiters if no holder is in its way. But it does so only while they wait for a holder that did not pass
+them, so they cannot starve.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from msgspec import Struct
 
 Owner = tuple[int, int]  # a client, which is an SQL process, and one of its sessions
 Ticket = tuple[int, int]  # a client, and its number for a request
+ROW_LOCKS = "key ", "hash "  # the beginnings of their names
 ALWAYS_LISTED = "table ", "advisory ", "block "
 
 
@@ -68,6 +71,7 @@ class _Request:
     wanted: Acquire
     taken: int = 0  # how many of its locks it holds
     skips_queue: bool = False
+    passed_queues: frozenset[str] = frozenset()  # the rows that it has got ahead of earlier waiters
     has_moved: bool = False  # its queue has advanced since the last take_moving_waits
 
     @property
@@ -151,6 +155,9 @@ class LockTable:
                 request.taken += 1
             elif not any(self._blocking_sessions(request)):
                 self._grant_next_lock(request)
+            elif self._may_pass_queue(request):
+                request.passed_queues |= {name}
+                self._grant_next_lock(request)
             elif request.wanted.waits:
                 self._queues.setdefault(request.next_lock[0], []).append(request)
                 self._waiting[request.owner] = request
@@ -160,6 +167,18 @@ class LockTable:
                 self._finish_request(request, Outcome.BUSY)
                 return
         self._finish_request(request, Outcome.GRANTED)
+
+    def _may_pass_queue(self, request: _Request) -> bool:
+        name, strength = request.next_lock
+        if not name.startswith(ROW_LOCKS) or name not in self._queues:
+            return False
+        first_waiter, waits_anyway = self._queues[name][0], False
+        for holder, held in self._holders.get(name, {}).items():
+            if holder.owner != request.owner and strength.conflicts_with(held):
+                return False
+            if holder.owner != first_waiter.owner and name not in holder.passed_queues:
+                waits_anyway |= first_waiter.next_lock[1].conflicts_with(held)
+        return waits_anyway
 
     def _grant_next_lock(self, request: _Request) -> None:
         name, strength = request.next_lock

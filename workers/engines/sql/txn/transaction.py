@@ -127,6 +127,7 @@ class StatementStep:
     locked: Marks = field(default_factory=dict)
     rows: dict[str, Texts | None] = field(default_factory=dict)  # new rows by key, or None for a deleted one
     inserted: set[str] = field(default_factory=set)
+    conflicting_rows: tuple[str, ...] = ()  # the keys of those that ON CONFLICT DO UPDATE has met
     columns: set[int] = field(default_factory=set)  # the positions of the assigned columns
     commands: list[Command] = field(default_factory=list)
     dependencies: Dependencies = field(default_factory=Dependencies)
@@ -146,11 +147,13 @@ class StatementStep:
     def warn(self, message: str) -> None:
         self.warning = message
 
-    def lock_conflicting_row(self, key: str) -> None:
+    def lock_conflicting_rows(self, keys: Iterable[str]) -> None:
         """ON CONFLICT DO UPDATE locks a row even if its WHERE then leaves it alone."""
-        self.dependencies.add_row(key, Strength.NO_KEY_UPDATE)
-        if (name := key.encode()) in self.taken:
-            self.locked[name] = self.taken[name]
+        self.conflicting_rows = tuple(sorted(keys))
+        for key in self.conflicting_rows:
+            self.dependencies.add_row(key, Strength.NO_KEY_UPDATE)
+            if (name := key.encode()) in self.taken:
+                self.locked[name] = self.taken[name]
 
     @property
     def size(self) -> int:
@@ -380,8 +383,7 @@ class Transaction:
         await locks.wait_for_early()
 
     async def lock(self, steps: Sequence[StatementStep]) -> bool:
-        """Waits for the locks of computed steps, and returns whether any is new. They are taken in the order of their
-        names, so two statements on the same rows cannot deadlock."""
+        """Waits for the locks of computed steps, and returns whether any is new."""
         if (locks := self._locks) is None:
             return False
         wanted = _locks_for_steps(steps, locks)
@@ -774,46 +776,59 @@ def _prefix_filter(prefixes: list[str]) -> Callable[[bytes], bool]:
 
 
 def _locks_for_steps(steps: Sequence[StatementStep], locks: SessionLocks) -> Wanted:
-    """The rows of a table that the session holds exclusively need no locks."""
+    """The locks in the order in which they are taken: for each step its rows, and then their unique values; at last the
+    parent rows. So a statement that waits for a row holds nothing that the row's holder may need next. Within each of
+    these groups the names are sorted, so two statements on the same rows cannot deadlock.
+
+    The rows of a table that the session holds exclusively need no locks."""
     tables = set[str]()
-    keys = list[tuple[str, Strength]]()
+    strengths = dict[str, Strength]()  # by key
+    parents = list[str]()
     changed_rows = list[str]()
     exclusive_prefixes: tuple[str, ...] = ()
-    all_dependencies = set[Dependencies]()
     for step in steps:
-        all_dependencies.add(step.dependencies)
-        for name in step.parents:
-            keys.append((name.decode(), Strength.KEY_SHARE))
-        if step.table is None:
-            continue
-        if locks.holds_exclusively(table_lock_name(step.table.name)):
+        parents += map(bytes.decode, step.parents)
+        if step.table is not None and locks.holds_exclusively(table_lock_name(step.table.name)):
             exclusive_prefixes += (step.table.prefix,)
-            continue
-        tables.add(step.table.name)
-        unique_prefixes, has_random_keys = _locked_keys(step.table)
-        for entry in step.entries:
-            if entry.startswith(unique_prefixes):
-                keys.append((entry, Strength.UPDATE))
-        for key, row in step.rows.items():
-            if key not in step.inserted:  # an update that keeps a row's key lets others refer to the row
-                keys.append((key, Strength.UPDATE if row is None else Strength.NO_KEY_UPDATE))
-            elif has_random_keys:  # no other session can name such a new row
-                continue
-            else:
-                keys.append((key, Strength.UPDATE))
-            if key_exists(step.taken.get(key.encode(), NEVER_HOLDS)):
-                changed_rows.append(key)
-    for dependencies in all_dependencies:
+        elif step.table is not None:
+            tables.add(step.table.name)
+            _add_written_keys(step, step.table, strengths, changed_rows)
+    for dependencies in dict.fromkeys([step.dependencies for step in steps]):
         tables |= dependencies.tables
-        for locked_row in dependencies.rows.items():
-            if not locked_row[0].startswith(exclusive_prefixes):
-                keys.append(locked_row)
+        for key, strength in dependencies.rows.items():
+            if key.startswith(exclusive_prefixes):
+                continue
+            if strength is Strength.KEY_SHARE:
+                parents.append(key)
+            elif strength > strengths.get(key, 0):
+                strengths[key] = strength
+    for key in sorted(parents):
+        strengths.setdefault(key, Strength.KEY_SHARE)
     wanted = dict.fromkeys(sorted(map(table_lock_name, tables)), Strength.SHARE)
-    for key, strength in sorted(keys):  # a key's strongest mode comes last
-        wanted[key_lock_name(key)] = strength
+    wanted.update(zip(map(key_lock_name, strengths), strengths.values(), strict=True))
     for key in sorted(changed_rows):
         wanted[change_lock_name(key)] = Strength.UPDATE
     return wanted
+
+
+def _add_written_keys(
+    step: StatementStep, table: Table, strengths: dict[str, Strength], changed_rows: list[str]
+) -> None:
+    """Adds the locks on a step's rows and unique values. An update that keeps a row's key lets others refer to it."""
+    unique_prefixes, has_random_keys = _locked_keys(table)
+    for key in sorted([*step.rows, *step.conflicting_rows]):
+        is_new = key in step.inserted
+        if is_new and has_random_keys:  # no other session can name such a row
+            continue
+        if is_new or step.rows.get(key, []) is None:
+            strengths[key] = Strength.UPDATE
+        else:
+            strengths.setdefault(key, Strength.NO_KEY_UPDATE)
+        if key in step.rows and key_exists(step.taken.get(key.encode(), NEVER_HOLDS)):
+            changed_rows.append(key)
+    for entry in sorted(step.entries):
+        if entry.startswith(unique_prefixes):
+            strengths[entry] = Strength.UPDATE
 
 
 @cached_on_argument

@@ -10,6 +10,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Collection, Iterable, Sequence
 from itertools import repeat
+from operator import itemgetter
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
@@ -220,7 +221,7 @@ def _are_equal(old: Texts, new: Texts, places: Iterable[int]) -> bool:
 
 
 def _depend_on_old_rows(step: StatementStep, table: Table, changes: Sequence[RowChange]) -> None:
-    for key, old, new in changes:
+    for key, old, new in sorted(changes, key=itemgetter(0)):  # if the statement fails, they are locked in this order
         if old is not None:
             keeps_keys = new is not None and (new is old or _are_equal(old, new, _referable_columns(table)))
             step.dependencies.add_row(key, Strength.NO_KEY_UPDATE if keeps_keys else Strength.UPDATE)

@@ -392,8 +392,7 @@ class OwnedTableWriter:
         self, reader: CachingRowReader, update: Update, arbiters: list[Index], proposed: dict[str, Texts]
     ) -> list[RowChange]:
         await reader.load_rows_and_entries(rows=proposed)
-        for row_key in proposed:
-            reader.step.lock_conflicting_row(row_key)
+        reader.step.lock_conflicting_rows(proposed)
         builders = [key_builder(self.table, index) for index in arbiters]
         old = {
             key: row

@@ -176,10 +176,10 @@ class PrefixTableWriter:
                 raise SqlError("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
             elif on_conflict.assignments:
                 excluded[key] = row
-                step.lock_conflicting_row(key)
             else:
                 step.dependencies.has_skipped_row = True
         if on_conflict is not None and excluded:
+            step.lock_conflicting_rows(excluded)
             await self._upsert(step, on_conflict, excluded, read)
 
     async def _existing_keys(self, keys: list[str], step: StatementStep, updates: bool) -> tuple[set[str], Rows]:
