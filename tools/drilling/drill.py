@@ -40,6 +40,7 @@
     tools/drill queues --kills 10           RQ, Celery and BullMQ at a healthy node, while their leader is killed so
                                             often; no process may exit, and each job must run exactly once
     tools/drill rolling                     planned restarts behind HAProxy; see `tools/drill rolling --help`
+    tools/drill tpcc                        TPC-C while nodes are killed; see `tools/drill tpcc --help`
     tools/drill overload                    no fault, but ten times too much work; see `tools/drill overload --help`
     tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
