@@ -138,6 +138,10 @@ class CachingRowReader:
                 used.append(key)
         return used
 
+    @property
+    def takes_locks(self) -> bool:
+        return self._transaction.takes_locks
+
     async def lock_before_reads(self, keys: dict[str, Strength]) -> None:
         await self._transaction.lock_before_reads(self.step, keys)
 

@@ -212,6 +212,10 @@ class Transaction:
         return self.isolation is not Isolation.READ_COMMITTED
 
     @property
+    def takes_locks(self) -> bool:
+        return self._locks is not None
+
+    @property
     def has_written(self) -> bool:
         return bool(self._rows)
 

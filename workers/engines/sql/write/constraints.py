@@ -107,7 +107,8 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
     table, step = table_being_written(reader), reader.step
     if not changes:
         return []
-    _depend_on_old_rows(step, table, changes)
+    if reader.takes_locks:
+        _depend_on_old_rows(step, table, changes)
     keys = _keys_after_changes(table, changes)
     moved = list[tuple[str, Texts]]()  # the rows that get a new key
     gone = list[str]()
