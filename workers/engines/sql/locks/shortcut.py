@@ -63,7 +63,8 @@ class LockRoute:
         reply: LockReply | None
         if (shortcut := self._shortcut) is not None:
             with suppress(Refused):
-                if reply := await shortcut.call(call, LOCK_REPLY):
+                reply = await shortcut.call(call, LOCK_REPLY)
+                if isinstance(reply, LockReply):
                     return reply
         reply = await self._own_worker.call(call, LOCK_REPLY)
         if reply and self.inbox and (self._connecting is None or self._is_broken):
