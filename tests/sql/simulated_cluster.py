@@ -172,6 +172,8 @@ class Process:
         except Refused:
             return None
         await self.hop()
+        if self.cluster.lock_reply_delay_s:
+            await asyncio.sleep(self.cluster.lock_reply_delay_s)
         return None if self.cluster.is_stormy and self.cluster.rng.random() < 0.03 else reply
 
     async def reclaim(self, term):
@@ -214,6 +216,7 @@ class Cluster:
         self.rng = random.Random(seed)
         self.store = Store()
         self.is_stormy = False
+        self.lock_reply_delay_s = 0
         self.calls = Counter()
         draft = SchemaDraft([], orders_indexes=False)
         for text in schema:

@@ -221,6 +221,21 @@ def test_a_block_waits_for_the_writer_of_its_row_and_then_reads_once():
     simulate(main())
 
 
+@pytest.mark.parametrize("delay_s", [3, 6])
+@pytest.mark.parametrize("mode", [CommitMode.AT_ONCE, CommitMode.DEFERRED])
+def test_a_lock_table_whose_replies_take_seconds_still_serves(mode, delay_s):
+    async def main():
+        workload = Workload(1)
+        workload.cluster.lock_reply_delay_s = delay_s
+        session = workload.session(mode)
+        for writer in range(3):
+            await workload.increment(session, HOT_ROW, writer)
+            await session.commit()
+        assert workload.cluster.store.rows[b"sql:table:counters:%d" % HOT_ROW][b"n"] == b"3"
+
+    simulate(main())
+
+
 FINDING_RUNS = {  # by fault: the mix, and whether it is stormy
     "a lost advisory lock is not fenced": ("advisory locks", True),
     "a lost row lock is not fenced": ("row locks", True),

@@ -26,7 +26,8 @@ from workers.tasks import Tasks
 
 LOCKS_MAX = 1_000  # locks per request, and roughly per call, so that the worker's turns stay short
 TRUSTED_S = 0.8 * LEASE_S  # how long the client trusts its lease after sending a successful call
-CALL_S, RETRY_S = 2.0, 0.05
+CALL_S = 2.0  # the least time that a call gets; it gets twice that of the last one, if that was slow
+RETRY_S = 0.05
 LINGER_S = 0.01  # how long a release waits for a call
 RECLAIMED_S = 0.005  # how often it looks whether all locks are reclaimed
 UNRECLAIMED = "TRYAGAIN the SQL process has not reclaimed its locks yet: try again in a moment"
@@ -75,6 +76,7 @@ class LockClient:
         self._linger_timer: asyncio.TimerHandle | None = None
         self._reclaiming = set[int]()  # tickets that only an earlier registration has granted
         self._trusted_until_s = 0.0
+        self._call_s = CALL_S
         self._sending: asyncio.Task[None] | None = None
         self._polling: asyncio.Task[None] | None = None
 
@@ -183,12 +185,14 @@ class LockClient:
         begun_s = now()
         left_s = self._trusted_until_s - begun_s
         try:
-            with Deadline(self._calls, left_s if 0 < left_s < CALL_S else CALL_S):
+            with Deadline(self._calls, left_s if 0 < left_s < self._call_s else self._call_s):
                 reply = await self._send(call)
         except (Refused, TimeoutError):
+            self._call_s = min(max(self._call_s, 2 * (now() - begun_s)), TRUSTED_S)
             self._check_lease(now())
             return False
         self.answered_s = now()
+        self._call_s = min(max(CALL_S, 2 * (self.answered_s - begun_s)), TRUSTED_S)
         self._check_lease(self.answered_s)
         if reply is None:
             for ticket in self._reclaiming:
