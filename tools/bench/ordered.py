@@ -36,9 +36,6 @@ STATEMENTS = {
 }
 
 
-RANGES = [*STATEMENTS][2:6]  # these need an ordered index
-
-
 class Server(NamedTuple):
     """A connection, and the first process of its server."""
 
@@ -89,8 +86,8 @@ class Trial:
 def compare_cpu(
     node: Server, postgresql: Server, other: Server | None, grows: bool, scale: float, count: int
 ) -> Iterator[str]:
-    """Each statement runs `count` times to warm up, and as often again. `other` runs those that need no ordered index.
-    With `grows`, the node runs those on `jobs` on a larger table too."""
+    """Each statement runs `count` times to warm up, and as often again. With `grows`, the node runs those on `jobs`
+    on a larger table too."""
     rows = int(ROWS * scale)
     for server in filter(None, (node, postgresql, other)):
         server.cursor.execute(BARE)
@@ -102,7 +99,7 @@ def compare_cpu(
             yield "A node is still busy in the background, which raises its figures."
     for name, text in STATEMENTS.items():
         trials = [ours := Trial(node, text, rows, count), theirs := Trial(postgresql, text, rows, count)]
-        if other and name not in RANGES:
+        if other:
             trials.append(Trial(other, text, rows, count))
         if grows and "jobs" in text:
             trials.append(Trial(node, text.replace("jobs", "large"), GROWTH * rows, count))
