@@ -42,7 +42,7 @@ spec:
       labels: {app: nodedb}
     spec:
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 670  # the wait in preStop, and the largest [supervise] drain_ms
+      terminationGracePeriodSeconds: 730  # the wait in preStop, and the largest [supervise] unready_ms and drain_ms
       securityContext:
         runAsNonRoot: true
         runAsUser: 999
@@ -85,6 +85,7 @@ spec:
               value: nodedb-0.$(NODES):6490,nodedb-1.$(NODES):6490,nodedb-2.$(NODES):6490
             - {name: NODEDB_PEERS_SEEDS, value: "$(NODES):6490"}  # all pods
             - {name: NODEDB_CPU_WORKERS, value: "2"}  # to change it later, see docs/scaling.md
+            - {name: NODEDB_SUPERVISE_UNREADY_MS, value: "5000"}  # a Service sends clients to a deleted pod for a moment
             - {name: NODEDB_CLIENTS_PASSWORD_FILE, value: /secrets/password}
             - {name: NODEDB_HTTP_TOKEN_FILE, value: /secrets/admin-token}  # one for all pods, for Prometheus
             - {name: NODEDB_CLIENTS_SENTINEL_PORT, value: "26379"}

@@ -635,8 +635,15 @@ class SuperviseSection(Struct, frozen=True):
         Meta(ge=1_000, le=600_000),
         describe_setting("ms", "A process whose loop is blocked for this long is restarted."),
     ] = 10_000
+    unready_ms: Annotated[
+        int,
+        Meta(ge=0, le=60_000),
+        describe_setting("ms", "Time after SIGTERM in which /readyz fails, but clients are still accepted and served."),
+    ] = 0
     drain_ms: Annotated[
-        int, Meta(ge=100, le=60_000), describe_setting("ms", "Time from SIGTERM until remaining processes are killed.")
+        int,
+        Meta(ge=100, le=60_000),
+        describe_setting("ms", "Time from the end of unready_ms until remaining processes are killed."),
     ] = 8_000
 
 

@@ -36,14 +36,14 @@ from nodedb_node.transport.board import TransportStatus
 
 
 class FactsCollector:
-    """Collects the node's facts in the control process, which sets `draining`, `peers` and `admin_refusals`."""
+    """Collects the node's facts in the control process, which sets `is_draining`, `peers` and `admin_refusals`."""
 
     def __init__(self, boot: BootParams, lives: ProcessTable) -> None:
         self._boot = boot
         self._lives = lives
         self.usage = UsageReader(lambda: {lives.life(Process(n)).pid for n in range(boot.workers + 1)} - {0})
         self._groups = [groups_of_worker(n, boot.groups, boot.workers, boot.bound_splits) for n in range(boot.workers)]
-        self.draining = False
+        self.is_draining: Callable[[], bool] = bool
         self.cluster = boot.cluster
         self.reports: Callable[[], Mapping[str, NodeReport]] = dict  # returns the other nodes' reports
         self.members: Callable[[], Mapping[str, MemberLiveness]] = dict
@@ -83,7 +83,7 @@ class FactsCollector:
             clients_port=boot.ports.clients,
             http_host=boot.ports.http_host,
             http_port=boot.ports.http,
-            draining=self.draining,
+            draining=self.is_draining(),
             disk=_read_disk_usage(boot.data_dir),
             control=self._read_process_facts(CONTROL, read_at_us, usage, commands),
             workers=workers,
@@ -114,7 +114,7 @@ class FactsCollector:
         workers = [Process(worker + 1) for worker in range(boot.workers)]
         ready = all(worker in states and self._lives.life(worker).state is ProcessState.READY for worker in workers)
         return PlacementReport(
-            serves=ready and not self.draining,
+            serves=ready and not self.is_draining(),
             workers=tuple(states.get(worker, WorkerState()) for worker in workers),
             disk_bytes=disk.used_bytes + disk.free_bytes,
             disk_used_bytes=disk.used_bytes,
@@ -142,7 +142,7 @@ class FactsCollector:
         return ProcessFacts(
             name=process_name(process),
             worker=worker,
-            state=ProcessState.DRAINING if self.draining and state is ProcessState.READY else state,
+            state=ProcessState.DRAINING if self.is_draining() and state is ProcessState.READY else state,
             pid=pid if alive else 0,
             generation=generation,
             heartbeat_age_ms=max(0, now_us - beat) // 1000 if beat else None,

@@ -463,6 +463,7 @@ def _build_report_for_peers(
         connections=sum(worker.counters.values["connections"] for worker in now.workers),
         disk_damage=_describe_store_damage(now),
         catching_up=now.catching_up,
+        stopping=now.draining,
         clock_ahead_ms=max((_clock_ahead_ms(worker) for worker in now.workers), key=abs, default=0),
     )
 

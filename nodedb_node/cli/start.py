@@ -34,7 +34,7 @@ from nodedb_node.supervisor.run import run
 def command(
     config_file: str | None, join: str | None, mirror: str | None, token: str | None, **options: str | None
 ) -> int:
-    """Start a node in the foreground. SIGTERM or Ctrl-C stops it gracefully; a second signal stops it at once."""
+    """Start a node in the foreground. SIGTERM or Ctrl-C stops it gracefully; each further signal cuts a wait short."""
     started_us = time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
     config = load_config(config_file, settings_from_flags(options))
     log.setup("supervisor", config.log.level, config.log.format)

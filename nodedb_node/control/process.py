@@ -127,12 +127,12 @@ class ControlProcess:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self._stop.set)
         subsystems = SubsystemRunner()
         self._sources.subsystems = subsystems.health
+        self._sources.is_draining = lambda: self._stop.is_set() or bool(self._memory.own_metrics().node_is_stopping)
         await subsystems.start(self._subsystems())
         self._memory.ready(self._boot.ports.http)
         report_ready(self._boot)
         log.info("control serves", http=self._boot.ports.http, catalog_engine=self._catalog.engine)
         await self._stop.wait()
-        self._sources.draining = True
         await self._wait_for_workers_to_exit()
         await subsystems.stop()
 
@@ -421,7 +421,7 @@ class ControlProcess:
     def _stop_removed_node(self) -> None:
         """Stops this node after its removal from the cluster. A node that an operator drained shuts down normally. Any
         other node is restarted, so that its start-up fails with an error that reports the removal."""
-        if self._stop.is_set():
+        if self._sources.is_draining():
             return
         drained = self._membership.me.intent is DesiredNodeState.DRAINING
         if drained:

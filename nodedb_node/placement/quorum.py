@@ -1,8 +1,8 @@
 """Finds the groups that would lose their majority without a node. Checked before any node is taken away. Pure.
 
 Invariant: a voter counts only if it is still listed, no other request is taking it away, and its own report says that
-it follows a leader and has caught up. So two requests that race are both safe: the second is decided on the list of
-members that the first has left.
+it follows a leader, has caught up and is not stopping. So two requests that race are both safe: the second is decided
+on the list of members that the first has left.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def check_quorum_without(cluster: Cluster, reports: Mapping[int, NodeReport], nu
         (replica.group, node): replica.reason
         for node in others & reports.keys()
         for replica in reports[node].replicas
-        if replica.group not in reports[node].catching_up
+        if replica.group not in reports[node].catching_up and not reports[node].stopping
     }
     holdings = {node: report.holdings for node, report in reports.items() if report.holdings}
     groups, lacking = set[int](), set[int]()

@@ -124,6 +124,7 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     catching_up: tuple[int, ...] = ()  # groups whose replica has not caught up since its worker started
     holdings: PlacementReport | None = None  # None from older versions, and in the status document
     blocked: dict[int, str] = {}  # only from the planner's node: by group, what its move waits for
+    stopping: bool = False  # the node has got its signal, although it may still serve
 
 
 class LoadMeasurements(Struct, frozen=True):

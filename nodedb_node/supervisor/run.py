@@ -337,6 +337,8 @@ class Supervisor:
                             self._on_signals(os.read(fd, 512))
                         else:
                             self._on_status(os.read(fd, 4096))
+                    if self.watch.is_stop_due(now_us()):
+                        self._terminate_children()
                     self._check_heartbeats(now_us())
             finally:
                 self._kill_children(list(self.pids.values()), "the supervisor ends")
@@ -365,7 +367,7 @@ class Supervisor:
                 signal.signal(number, handler)
 
     def _ms_until_next_deadline(self) -> int:
-        """Returns the time until the next restart, kill or heartbeat check."""
+        """Returns the time until the next restart, stop, kill or heartbeat check."""
         deadline_us = min(self.watch.next_deadline_us() or (1 << 62), self.looked_us + CHECK_US)
         return max(0, (deadline_us - now_us() + 999) // 1000)
 
@@ -406,11 +408,11 @@ class Supervisor:
         wait_us = self.watch.on_exit(process, code, now_us())
         assert generation == self.watch.children[process].generation, "the process table counts other lives"
         name = process_name(Process(process))
-        if self.watch.stopping:
+        if self._is_ending:
             log.debug("child ended", child=name, code=code)
         elif wait_us is None:
             log.error("child cannot start; the node gives up", child=name, code=code)
-            self._terminate_children()
+            self._announce_stop()
         else:
             child = self.watch.children[process]
             log.error("child died", child=name, code=code, restarts=child.restarts, restart_in_ms=wait_us // 1000)
@@ -430,11 +432,11 @@ class Supervisor:
         for number in numbers:
             if number in STOP_SIGNALS:
                 self._on_stop_signal(number)
-            elif number == signal.SIGUSR1 and not self.watch.stopping:  # a child requests a restart
+            elif number == signal.SIGUSR1 and not self._is_ending:  # a child requests a restart
                 leaves = reason_not_to_rejoin(self.boot.data_dir)
                 log.info("stopping, to leave the cluster" if leaves else "restarting, for another number of workers")
                 self.restarts = True
-                self._terminate_children()
+                self._announce_stop()
             elif number == signal.SIGHUP:
                 log.info("nothing to do: certificates are reloaded automatically when their files change")
 
@@ -443,16 +445,29 @@ class Supervisor:
             self.restarts = False
         elif self.watch.stopping:
             self._kill_children(list(self.pids.values()), "second signal")
+        elif self.watch.is_stop_announced:
+            self._terminate_children()
         else:
             log.info("stopping", signal=signal.Signals(number).name)
+            self._announce_stop()
+
+    @property
+    def _is_ending(self) -> bool:
+        return self.watch.is_stop_announced or self.watch.stopping
+
+    def _announce_stop(self) -> None:
+        """Makes the node unready. It serves for [supervise] unready_ms more, so that load balancers leave first."""
+        now = now_us()
+        self.notifier.notify("RELOADING=1" if self.restarts else "STOPPING=1")
+        self.shared.record_stop()
+        self.watch.announce_stop(now)
+        if self.watch.is_stop_due(now):
             self._terminate_children()
 
     def _terminate_children(self) -> None:
         """Sends SIGTERM to all children. Children drain at the same time: they stop accepting, answer what is pending,
         sync, exit."""
-        self.notifier.notify("RELOADING=1" if self.restarts else "STOPPING=1")
         self.watch.stop(now_us())
-        self.shared.record_stop()
         for pid in self.pids:
             os.kill(pid, signal.SIGTERM)
 

@@ -112,7 +112,8 @@ class SharedResources:
         return generation
 
     def record_stop(self) -> None:
-        """Tells the workers that the coming signal goes to all of them, so that they wait for each other."""
+        """Makes the node unready, and tells the workers that the coming signal goes to all of them, so that they wait
+        for each other."""
         for metrics in self._metrics:
             metrics.node_is_stopping = 1
 

@@ -59,6 +59,7 @@ class RestartPolicy:
     limits: SuperviseSection
     children: list[Child] = field(init=False)
     was_ready: bool = False  # every child was ready at one time
+    unready_until_us: int | None = None  # while a stop is announced, when it begins
     stopping: bool = False
     stop_by_us: int | None = None  # during shutdown, when the remaining children are killed; None afterwards
     give_up: int | None = None  # exit code, when the node cannot come up
@@ -105,7 +106,7 @@ class RestartPolicy:
         lived_us = now_us - child.started_us
         child.running = child.ready = False
         child.generation += 1
-        if self.stopping:
+        if self.stopping or self.is_stop_announced:
             return None
         child.failures = 1 if lived_us >= self.limits.stable_ms * 1000 else child.failures + 1
         failures_max = HEALING_EXITS_MAX if code == EXIT_TO_HEAL else FAILURES_BEFORE_READY_MAX
@@ -148,7 +149,22 @@ class RestartPolicy:
             if c.running and c.ready and now_us - self._last_turn_us(c, beats_us[p]) - c.cpu_wait_us > limit_us
         ]
 
+    @property
+    def is_stop_announced(self) -> bool:
+        return self.unready_until_us is not None
+
+    def announce_stop(self, now_us: int) -> None:
+        """A node that has never been ready has no clients to send away, so its stop is due at once."""
+        self.unready_until_us = now_us + (self.limits.unready_ms * 1000 if self.was_ready else 0)
+
+    def is_stop_due(self, now_us: int) -> bool:
+        """An announced stop begins early if a child is missing, as after a signal to all processes."""
+        if self.unready_until_us is None:
+            return False
+        return now_us >= self.unready_until_us or not all(child.running for child in self.children)
+
     def stop(self, now_us: int) -> None:
+        self.unready_until_us = None
         self.stopping, self.stop_by_us = True, now_us + self.limits.drain_ms * 1000
         for child in self.children:
             child.start_at_us = None
@@ -162,6 +178,5 @@ class RestartPolicy:
 
     def next_deadline_us(self) -> int | None:
         times = [c.start_at_us for c in self.children if c.start_at_us is not None]
-        if self.stop_by_us is not None:
-            times.append(self.stop_by_us)
+        times += [time_us for time_us in (self.unready_until_us, self.stop_by_us) if time_us is not None]
         return min(times, default=None)

@@ -88,6 +88,13 @@ def test_a_voter_that_answers_but_lacks_the_data_does_not_count(how):
     assert "group 5 would have no majority" in refusal(world, 2, told) and not refusal(world, 3, told)
 
 
+def test_a_node_that_is_stopping_does_not_count_although_it_still_serves():
+    world = World(" " * 3)
+    told = reports(world)
+    told[3] = replace(told[3], stopping=True)
+    assert "first have node 3 running" in refusal(world, 2, told) and not refusal(world, 3, told)
+
+
 def test_both_halves_of_a_joint_change_count():
     world = World(" " * 5)
     world.change(table.begin_manual_move(world.cluster, 5, 1, 4, world.now_s))

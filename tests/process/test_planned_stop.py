@@ -13,6 +13,8 @@ from tests.process.node import PATIENT, REPLY_S, Node, wait_for
 from tests.process.pem import Authority
 from tests.process.postgres_writers import login_error, open_session, postgres_writers
 from tests.process.test_client_tls import TlsConnection, context, settings, tls_ports
+from tests.process.test_leader_zones import names_master
+from tests.process.test_safety import probe
 from tests.process.writers import KINDS, Writer, create_table, writing
 from tests.seeds import run_seed
 from tools.support.cluster import SQL_PORT_OFFSET
@@ -145,3 +147,26 @@ def test_commands_between_nodes_are_answered(tmp_path):
             assert not cluster.node(stopping).find_log(LATE)
             cluster.spawn(stopping)
             wait_for(lambda: not cluster.missing(), "the node to be back", 120)
+
+
+@pytest.mark.cluster
+def test_a_node_is_unready_but_serves_before_it_stops(tmp_path):
+    with three_nodes(tmp_path, SQL_PORT="1", CLIENTS_SENTINEL_PORT="1") as cluster:
+        cluster.signal(3, signal.SIGTERM)
+        cluster.settings |= {"NODEDB_SUPERVISE_UNREADY_MS": "60000", "NODEDB_CLIENTS_SENTINEL_MASTER": "each"}
+        cluster.spawn(3)
+        wait_for(lambda: not cluster.missing() and names_master(cluster, 3, 3), "node 3 to serve", 120)
+        wait_for(lambda: probe(cluster, 1, "/stopz")[0] == 200, "node 1 to be spare", 120)
+
+        os.kill(cluster.pid(3), signal.SIGTERM)
+        wait_for(lambda: "drain" in cluster.readiness_problem(3), "node 3 to be unready", REPLY_S)
+        assert not names_master(cluster, 3, 3)
+        code, text = probe(cluster, 1, "/stopz")
+        assert code == 503 and "node 3 running" in text
+        with cluster.node(3).client() as client, open_session(cluster.port(3, SQL_PORT_OFFSET)) as session:
+            assert client.set("key", "value")
+            session.execute("CREATE TABLE late (id int PRIMARY KEY)")
+        assert not cluster.node(3).find_log("msg=draining")
+
+        cluster.signal(3, signal.SIGTERM)
+        assert cluster.node(3).find_log("msg=draining") and not cluster.node(3).find_log("child killed")

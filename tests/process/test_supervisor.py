@@ -98,6 +98,14 @@ def test_a_second_signal_quits_at_once(toy: Node) -> None:
     assert toy.find_log('why="second signal"')
 
 
+def test_a_node_stops_when_its_unready_time_is_over(toy: Node) -> None:
+    toy.settings["supervise.unready_ms"] = 500
+    toy.start()
+    began_s = time.monotonic()
+    assert toy.stop() == 0
+    assert time.monotonic() - began_s >= 0.5 and not toy.find_log("child killed")
+
+
 def test_a_killed_child_is_restarted_with_the_next_generation(toy: Node) -> None:
     toy.start()
     old = toy.pids()

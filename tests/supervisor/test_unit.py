@@ -3,6 +3,9 @@
 import re
 from pathlib import Path
 
+import msgspec.inspect
+
+from nodedb_node.config import SuperviseSection
 from nodedb_node.errors import PERMANENT, ExitCode
 from nodedb_node.supervisor.watch import RestartPolicy
 from tests.supervisor.test_watch import LIMITS
@@ -21,6 +24,18 @@ def test_the_unit_gives_up_on_lasting_faults_only() -> None:
     assert {int(word) for word in setting("RestartPreventExitStatus").split()} == {code.value for code in PERMANENT}
     assert setting("Restart") == "always" and setting("StartLimitIntervalSec") == "0"
     assert UNIT.index("StartLimitIntervalSec") < UNIT.index("[Service]"), "systemd reads it in [Unit] only"
+
+
+def test_systemd_and_kubernetes_allow_for_the_longest_stop() -> None:
+    limits = {
+        field.name: getattr(field.type, "type", field.type)
+        for field in msgspec.inspect.type_info(SuperviseSection).fields
+    }
+    longest_s = (limits["unready_ms"].le + limits["drain_ms"].le) / 1000
+    manifest = (Path(__file__).parents[2] / "docs/kubernetes.yaml").read_text()
+    grace_s = int(re.findall(r"terminationGracePeriodSeconds: (\d+)", manifest)[0])
+    waiting_s = int(re.findall(r'can-stop, --wait, "(\d+)"', manifest)[0])
+    assert int(setting("TimeoutStopSec")) > longest_s and grace_s - waiting_s > longest_s
 
 
 def test_a_full_disk_at_the_start_is_no_lasting_fault() -> None:

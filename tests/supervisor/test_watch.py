@@ -108,6 +108,25 @@ def test_exits_that_heal_have_a_higher_limit() -> None:
     assert watch.give_up == 70
 
 
+def test_an_announced_stop_begins_after_the_unready_time_or_when_a_child_exits() -> None:
+    watch = running()
+    watch.limits = SuperviseSection(unready_ms=700)
+    assert not watch.is_stop_due(1 << 60)
+    watch.announce_stop(100 * MS)
+    assert watch.next_deadline_us() == 800 * MS
+    assert not watch.is_stop_due(799 * MS) and watch.is_stop_due(800 * MS)
+    assert watch.on_exit(1, 0, 200 * MS) is None and watch.is_stop_due(200 * MS)
+    watch.stop(200 * MS)
+    assert not watch.is_stop_due(800 * MS) and watch.next_deadline_us() == (200 + watch.limits.drain_ms) * MS
+
+
+def test_a_node_that_was_never_ready_stops_without_the_unready_time() -> None:
+    watch = RestartPolicy(1, SuperviseSection(unready_ms=700))
+    watch.on_start(0, 0)
+    watch.announce_stop(10)
+    assert watch.is_stop_due(10)
+
+
 def test_nothing_starts_while_the_node_stops() -> None:
     watch = running()
     watch.on_exit(0, -9, 5)

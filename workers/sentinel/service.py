@@ -19,6 +19,7 @@ from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.host import descriptors
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.ports import enable_tcp_keepalive, open_listening_socket
+from nodedb_node.ids import CONTROL
 from nodedb_node.membership.cluster import DesiredNodeState, Node
 from nodedb_node.native import shm
 from nodedb_node.native.shm import SharedMemory
@@ -126,7 +127,7 @@ class Sentinel:
             return NodeCondition.MIRROR
         if not self.control.knows_source:
             return NodeCondition.STARTING
-        if self._stopping:
+        if self._stopping or self.shm.metrics(CONTROL).node_is_stopping:
             return NodeCondition.STOPPING
         if self.link.is_cut_off:
             return NodeCondition.CUT_OFF
