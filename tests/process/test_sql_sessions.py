@@ -187,6 +187,31 @@ def test_preparing_a_signal_sends_none(cluster, connect):
     asyncio.run(run())
 
 
+def test_a_cursor_signals_nobody_and_copy_signals_its_rows(connect):
+    victim, operator = connect(1), connect(2)
+    query = f"SELECT pg_terminate_backend({pid(victim)}, 60000) FROM stock WHERE id = 1"
+    with pytest.raises(psycopg.errors.FeatureNotSupported), operator.transaction():
+        operator.execute(f"DECLARE later CURSOR FOR {query}")
+    assert rows(victim, "SELECT 1") == [(1,)]
+    with operator.cursor().copy(f"COPY ({query}) TO STDOUT") as copy:
+        assert [*copy.rows()] == [("t",)]
+    with pytest.raises(psycopg.errors.AdminShutdown):
+        victim.execute("SELECT 1")
+
+
+@pytest.mark.parametrize("statement", ["{}", "COPY ({}) TO STDOUT"])
+def test_a_session_that_does_not_read_shows_it_and_ends_without_a_wait(cluster, connect, statement):
+    victim, operator = connect(1), connect(2)
+    victim.execute(f"BEGIN; {UPDATE}")
+    query = "SELECT repeat('x', 1000) FROM stock, generate_series(1, 20000)"
+    victim.pgconn.send_query(statement.format(query).encode())
+    state = f"SELECT state, wait_event FROM pg_stat_activity WHERE pid = {pid(victim)}"
+    wait_for(lambda: rows(operator, state) == [("active", "ClientWrite")], "the output to stall", REPLY_S)
+    assert rows(operator, "SELECT pg_terminate_backend(%s, 60000)", pid(victim)) == [(True,)]
+    assert rows(operator, state) == []
+    assert not cluster.node(1).find_log("SQL sessions are cut")
+
+
 def test_functions_describe_the_connection_and_the_node(cluster, connect):
     session = connect(2)
     functions = "pg_backend_pid(), inet_client_addr(), inet_server_port(), pg_is_in_recovery()"

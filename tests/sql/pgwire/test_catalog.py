@@ -1,14 +1,18 @@
 """Questions of clients that come before those for rows: each one here has a construction that some client's has."""
 
+import asyncio
+
 import pyarrow as pa
 import pytest
 from msgspec import msgpack
 
+from tests.sql.pgwire import standin
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import parse
-from workers.engines.sql.pgwire import catalog_rows
+from workers.engines.sql.pgwire import catalog, catalog_rows
 from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog, needs_definitions
+from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.schema.table import PRIMARY, REFERENCE, Column, ForeignKey, Index, Table
@@ -91,9 +95,54 @@ def test_what_would_get_another_meaning_is_refused(ask, call, code) -> None:
     assert error.value.code == code
 
 
+def test_statistics_list_the_tables_without_counts(ask) -> None:
+    for view, count in (("pg_stat_user_tables", "n_live_tup"), ("pg_statio_user_tables", "heap_blks_read")):
+        assert ask(f"SELECT relname, {count} FROM {view} ORDER BY 1") == [("Odd one", None), ("users", None)]
+
+
+def test_a_setting_that_does_not_exist_has_no_value(ask) -> None:
+    assert ask("SELECT current_setting('app.tenant', true), current_setting(NULL) AS other") == [(None, None)]
+    for arguments in ("'app.tenant'", "'app.tenant', false"):
+        with pytest.raises(SqlError, match="unrecognized configuration parameter") as error:
+            ask(f"SELECT current_setting({arguments})")
+        assert error.value.code == "42704"
+
+
 def test_a_ping_needs_no_definitions() -> None:
     assert not any(needs_definitions(parse(f"SELECT {one}")) for one in ("1", "version(), now()::date"))
     assert all(needs_definitions(parse(f"SELECT {one}")) for one in ("'a'::mood", "to_regclass('t')", "(TABLE t)"))
+
+
+def test_the_list_of_sessions_needs_no_definitions() -> None:
+    waits = (
+        "SELECT w.pid, b.query FROM pg_stat_activity w JOIN pg_stat_activity b ON b.pid = ANY(pg_blocking_pids(w.pid))"
+    )
+    assert not needs_definitions(parse(waits))
+    assert all(needs_definitions(parse(f"{waits}, {other}")) for other in ("pg_locks", "users"))
+
+
+def test_building_a_catalog_counts_only_against_the_clients_own_timeout(monkeypatch) -> None:
+    session = standin.Session(standin.database())
+    build = catalog._build_database
+
+    async def run(timeout_ms):
+        loop = asyncio.get_running_loop()
+        real_time = loop.time
+
+        def build_for_an_hour(*arguments):
+            built = build(*arguments)
+            loop.time = lambda: real_time() + 3600
+            asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01), loop).result()  # the timers that are due have run
+            return built
+
+        monkeypatch.setattr(catalog, "_build_database", build_for_an_hour)
+        session.timeout_ms = timeout_ms
+        dispatcher = Dispatcher("ann", "shop", session, CatalogCache(), None)
+        return (await dispatcher.run_statement("SELECT 4", ())).table.num_rows
+
+    assert asyncio.run(run(0)) == 1
+    with pytest.raises(SqlError, match="statement timeout"):
+        asyncio.run(run(60_000))
 
 
 def test_questions_about_tables_are_not_for_the_catalog(ask) -> None:

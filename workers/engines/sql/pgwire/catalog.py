@@ -75,10 +75,19 @@ class Catalog:
         self._db: Any = None
         self.enums = enum_labels_by_name(filter(None, map(catalog_rows.table_definition_from_schema, tables.values())))
 
-    def connect(self, dialect: Dialect) -> Any:
+    @property
+    def is_built(self) -> bool:
+        return self._db is not None
+
+    def build(self) -> None:
+        """Blocks its thread for about a second of CPU time, unless the database exists."""
         with self._lock:
             if self._db is None:
                 self._db = _build_database(self._tables, self._qualifier)
+
+    def connect(self, dialect: Dialect) -> Any:
+        self.build()
+        with self._lock:
             return connect(self._db, dialect)
 
 
@@ -87,7 +96,7 @@ class CatalogView(CancellableTask):
 
     def __init__(self, catalog: Catalog, user: str, database: str, settings: SessionSettings) -> None:
         super().__init__()
-        self._catalog, self._user, self._database, self._dialect = catalog, user, database, settings.dialect
+        self.catalog, self._user, self._database, self._dialect = catalog, user, database, settings.dialect
         self._settings = settings.all()
 
     def run_query(
@@ -99,7 +108,7 @@ class CatalogView(CancellableTask):
     ) -> pa.Table:
         """Runs a catalog query, blocking its thread. `now` is the start of the transaction, and `facts` are the
         variables of live_facts.py. Raises SqlError."""
-        text, cursor = translate_query(question.text), self._catalog.connect(self._dialect)
+        text, cursor = translate_query(question.text), self.catalog.connect(self._dialect)
         try:
             with self.running(cursor):
                 variables = {"user": self._user, "database": self._database, "zone": self._dialect.zone}
@@ -108,7 +117,7 @@ class CatalogView(CancellableTask):
                 for name, value in variables.items():
                     cursor.execute(f"SET VARIABLE {name} = {quote_literal(value)}")
                 cursor.execute(SEARCH)
-                context = QueryContext({}, self._catalog.enums, now, is_catalog=True)
+                context = QueryContext({}, self.catalog.enums, now, is_catalog=True)
                 prepared = prepare_query(cursor, text, parameters, self._dialect, context)
                 return _format_catalog_arrays(
                     prepared.with_client_column_names(fetch_typed_result(bind_read_only(cursor, prepared.text))),

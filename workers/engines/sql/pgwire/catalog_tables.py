@@ -96,7 +96,11 @@ pg_matviews schemaname matviewname matviewowner tablespace hasindexes:b ispopula
 pg_views schemaname viewname viewowner definition
 pg_prepared_xacts transaction:i gid prepared owner database
 pg_timezone_names name abbrev utc_offset is_dst:b
-pg_stat_user_tables relid:o schemaname relname seq_scan:i n_live_tup:i n_dead_tup:i
+table_counts seq_scan:l seq_tup_read:l idx_scan:l idx_tup_fetch:l n_tup_ins:l n_tup_upd:l n_tup_del:l n_tup_hot_upd:l
+ n_live_tup:l n_dead_tup:l n_mod_since_analyze:l n_ins_since_vacuum:l last_vacuum:t last_autovacuum:t last_analyze:t
+ last_autoanalyze:t vacuum_count:l autovacuum_count:l analyze_count:l autoanalyze_count:l
+io_counts heap_blks_read:l heap_blks_hit:l idx_blks_read:l idx_blks_hit:l toast_blks_read:l toast_blks_hit:l
+ tidx_blks_read:l tidx_blks_hit:l
 """
 
 # What the macros look up. The names of the columns must differ from those that a caller may pass.
@@ -144,9 +148,12 @@ pg.pg_group AS SELECT '' AS groname, 0 AS grosysid, CAST([] AS BIGINT[]) AS grol
 pg.pg_tables AS SELECT 'public' AS schemaname, relname AS tablename, getvariable('user') AS tableowner, CAST(NULL AS
   VARCHAR) AS tablespace, relhasindex AS hasindexes, false AS hasrules, false AS hastriggers, false AS rowsecurity
   FROM pg.pg_class WHERE relnamespace = 2200 AND relkind = 'r';
-pg.pg_statio_all_tables AS SELECT oid AS relid, 'public' AS schemaname, relname, 0 AS heap_blks_read FROM pg.pg_class
-  WHERE relnamespace = 2200 AND relkind = 'r';
+pg.user_tables AS SELECT oid AS relid, 'public' AS schemaname, relname FROM pg.pg_class WHERE relnamespace = 2200 AND
+  relkind = 'r';
+pg.pg_statio_all_tables AS SELECT * FROM pg.user_tables LEFT JOIN pg.io_counts ON true;
 pg.pg_statio_user_tables AS SELECT * FROM pg.pg_statio_all_tables;
+pg.pg_stat_all_tables AS SELECT * FROM pg.user_tables LEFT JOIN pg.table_counts ON true;
+pg.pg_stat_user_tables AS SELECT * FROM pg.pg_stat_all_tables;
 pg.pg_sequences AS SELECT 'public' AS schemaname, relname AS sequencename, getvariable('user') AS sequenceowner,
   type_name(seqtypid) AS data_type, seqstart AS start_value, seqmin AS min_value, seqmax AS max_value, seqincrement AS
   increment_by, seqcycle AS cycle, seqcache AS cache_size FROM pg.pg_sequence JOIN pg.pg_class ON oid = seqrelid;
@@ -243,8 +250,11 @@ current_schema() AS 'public';
 current_schemas(x) AS CASE WHEN x THEN ['pg_catalog', 'public'] ELSE ['public'] END;
 setting_of(x) AS CASE lower(x) WHEN 'search_path' THEN 'public' WHEN 'timezone' THEN getvariable('zone') ELSE
   coalesce(json_extract_string(getvariable('settings'), '/' || lower(x)), CASE lower(x) WHEN 'jit' THEN 'off'
-  WHEN 'default_table_access_method' THEN 'heap' END) END;
-current_setting(x) AS coalesce(setting_of(x), ''), (x, missing) AS setting_of(x);
+  WHEN 'default_table_access_method' THEN 'heap' WHEN 'max_index_keys' THEN '32' END) END;
+required_setting(x) AS CASE WHEN x IS NULL OR setting_of(x) IS NOT NULL THEN setting_of(x) ELSE
+  error('SQLSTATE 42704: unrecognized configuration parameter "' || x || '"') END;
+current_setting(x) AS required_setting(x), (x, missing) AS CASE WHEN missing THEN setting_of(x) ELSE
+  required_setting(x) END;
 set_config(name, value, local) AS CASE WHEN lower(name) = 'jit' OR value = setting_of(name) THEN value ELSE
   error('use SET to change ' || name) END;
 pg_get_userbyid(x) AS getvariable('user');

@@ -27,6 +27,8 @@ VECTORS = ("indkey", "indoption", "indclass", "indcollation")  # columns that Po
 # Whether each macro returns a table.
 FUNCTIONS = {macro.strip().partition("(")[0]: " AS TABLE " in macro for macro in MACROS.split(";\n")}
 SESSION_FUNCTIONS = {"version", "current_setting", "current_schema", "current_database", "pg_backend_pid"}
+SESSION_FUNCTIONS |= {"pg_blocking_pids"}
+SESSION_VIEWS = {"pg_stat_activity", "pg_stat_database"}
 SCALAR_SOURCES = {"string_to_array", *(name for name, gives_rows in FUNCTIONS.items() if not gives_rows)}
 TYPES = {"oid": "uinteger", "name": "text", "char": "text", "xid": "text"}
 NAME_OF = {"regclass": "class_name", "regtype": "type_name", "regnamespace": "namespace_name"}
@@ -55,11 +57,13 @@ def may_query_catalog(text: str) -> bool:
 
 
 def needs_definitions(statement: Statement) -> bool:
-    """Whether a query may depend on which tables and enums exist. A pool's `SELECT 1` does not."""
+    """Whether a query may depend on which tables and enums exist. A pool's `SELECT 1` does not, nor a list of the
+    sessions, which an operator needs while others change tables."""
     tree = statement.tree
     calls = {name_parts(call["funcname"])[-1].removeprefix("to_") for call in find_nodes(tree, "FuncCall")}
     casts = {*map(_cast_type_name, find_nodes(tree, "TypeCast"))} - {kind.name for kind in BY_OID.values()}
-    return bool(not tree or casts or find_nodes(tree, "RangeVar") or calls & FUNCTIONS.keys() - SESSION_FUNCTIONS)
+    relations = {relation["relname"] for relation in find_nodes(tree, "RangeVar")} - SESSION_VIEWS
+    return bool(not tree or casts or relations or calls & FUNCTIONS.keys() - SESSION_FUNCTIONS)
 
 
 def as_catalog_query(text: str, tables: Tables) -> Statement | None:

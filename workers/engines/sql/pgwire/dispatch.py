@@ -94,8 +94,8 @@ class Dispatcher:
 
     async def stream_query(self, text: str, take: Take) -> StatementResult:
         """Passes rows to `take` while they are computed, as a cursor does, and returns the others. A query that takes
-        locks may run several times, so it returns all its rows. Raises SqlError."""
-        if may_call_advisory(text) or has_locking_clause(parse(text)):
+        locks may run several times, and signals replace a column, so these return all their rows. Raises SqlError."""
+        if may_call_advisory(text) or may_signal(text) or has_locking_clause(parse(text)):
             return await self.run_statement(text, ())
         session = self.session
         usual_limit_ms = session.timeout_max_ms
@@ -207,6 +207,8 @@ class Dispatcher:
         facts: Facts,
     ) -> StatementResult:
         self._view = view = self._catalogs.view_for_user(tables, self.user, self.database, self._settings)
+        if not timeout_ms and not view.catalog.is_built:  # the node's deadline limits only the query's own work
+            await asyncio.to_thread(view.catalog.build)
         timeout_ms = min(timeout_ms or self.session.timeout_max_ms, self.session.timeout_max_ms)
         expired = asyncio.Event()
 

@@ -50,6 +50,7 @@ from workers.engines.sql.pgwire.requests import (
     Unlock,
 )
 from workers.engines.sql.pgwire.settings import SessionSettings
+from workers.engines.sql.pgwire.signals import IN_CURSOR, SignalQuery
 from workers.engines.sql.pgwire.statements import (
     count_parameters,
     first_word,
@@ -161,6 +162,10 @@ class Protocol:
     def activity(self) -> str:
         """The session's state in pg_stat_activity."""
         return IDLE_STATES[self._state] if self._is_ready else "active"
+
+    @property
+    def is_in_block(self) -> bool:
+        return self._state != "I"
 
     def _note_query(self, text: str) -> None:
         self.last_text = text
@@ -611,6 +616,8 @@ class Protocol:
                 name, query, holds = parse_declare(statement)
                 if first_word(query).upper() not in QUERY_STARTS:
                     raise SqlError("42601", "a cursor needs a query")
+                if SignalQuery(query).calls:
+                    raise SqlError(*IN_CURSOR)
                 self._cursors.open(name, (yield from self._run_in_session(query, values)), holds)
                 return Portal("DECLARE CURSOR")
             case "fetch" | "move":

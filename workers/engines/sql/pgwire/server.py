@@ -71,7 +71,6 @@ PID_BYTES = 4
 SECRET_BYTES = 4
 NAME_BYTES_MAX = 63  # this and the next limit of pg_stat_activity are PostgreSQL's
 QUERY_BYTES_MAX = 1023
-CLIENT_WAITS: dict[type, str] = {AwaitInput: "ClientRead", AwaitDrain: "ClientWrite"}
 DELIVERY_LOOK_S = 0.01
 REVOCATIONS_S = 0.5  # the interval between checks for revoked certificates
 
@@ -155,6 +154,8 @@ class Server:
             client.cancel()
         elif not client.is_overdue:
             log.info("an SQL session is terminated", pid=request.pid, by=(request.user or b"").decode())
+            if client.is_stalled_without_commit:
+                client.terminate(KILLED)
             client.end_after_transaction(KILLED)
             client.interrupt_transaction()  # before the reply, after which no commit may begin
             self._tasks.start(drain_sessions({client.task: client}, TERMINATION))
@@ -302,13 +303,30 @@ class Client(asyncio.Protocol):
             host=self._connection.client_host,
             port=self._connection.client_port,
             state=protocol.activity,
-            client_wait=CLIENT_WAITS.get(type(self._request), ""),
+            client_wait=self._client_wait,
             query=_shorten(protocol.last_text, QUERY_BYTES_MAX),
             connected_s=self._connected_s,
             transaction_began_s=protocol.transaction_began_s,
             query_began_s=protocol.query_began_s,
             state_changed_s=protocol.state_changed_s,
         )
+
+    @property
+    def _client_wait(self) -> str:
+        """The wait event, if the session waits for its client."""
+        if isinstance(self._request, AwaitInput):
+            return "ClientRead"
+        is_sending = isinstance(self._request, AwaitDrain) or self._is_streaming
+        return "ClientWrite" if is_sending and not self._drained.is_set() else ""
+
+    @property
+    def _is_streaming(self) -> bool:
+        return isinstance(self._request, RunStatement) and self._request.encode_rows is not None
+
+    @property
+    def is_stalled_without_commit(self) -> bool:
+        """Whether the client does not read the rows of a statement that cannot have committed."""
+        return self._client_wait == "ClientWrite" and (self._is_streaming or self._protocol.is_in_block)
 
     @property
     def task(self) -> asyncio.Task[None]:

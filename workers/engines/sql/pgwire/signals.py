@@ -23,6 +23,7 @@ TERMINATE = "pg_terminate_backend"
 MARK = "(signal {})"  # the name of a column of pids
 ENDED_LOOK_S = 0.05
 MISPLACED = "0A000", f"{CANCEL} and {TERMINATE} must be columns of the outermost SELECT, alone or in count()"
+IN_CURSOR = "0A000", f"a cursor cannot call {CANCEL} or {TERMINATE}", "its rows are computed before they are fetched"
 DENIED = "42501", "permission denied to signal another user's session", "it needs the right to run CLIENT KILL"
 
 Signal = Callable[[int, bool], Awaitable[SignalOutcome]]  # takes a pid, and whether to terminate its session
