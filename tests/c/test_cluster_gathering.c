@@ -2,48 +2,88 @@
 #include "../../csrc/groups/txn/cluster_gathering.h"
 
 #define TICK_US 100000
+#define TICKS 2000
+#define SEPARATE 1000 /* transactions in a tick without gathering */
 
 /* A tick in which so many transactions end, and as many begin. Returns whether the next one gathers. */
 static bool tick(cluster_gathering *g, uint64_t transactions, uint64_t busy_percent)
 {
-    g->begun += transactions;
-    g->ended += transactions;
-    cluster_gathering_tick(g, g->last_tick.at_us + TICK_US, g->last_tick.busy_us + TICK_US * busy_percent / 100);
-    return cluster_gathering_is_on(g, g->last_tick.at_us / 1000);
+    const uint64_t now_us = g->last_tick.at_us + TICK_US;
+    for (uint64_t i = 0; i < transactions; i++) {
+        cluster_gathering_count_end(g, now_us);
+        cluster_gathering_count_begin(g, now_us);
+    }
+    cluster_gathering_tick(g, now_us, g->last_tick.busy_us + TICK_US * busy_percent / 100);
+    return cluster_gathering_is_on(g, now_us / 1000);
 }
 
 static void test_it_needs_many_transactions_and_a_busy_worker(void)
 {
-    cluster_gathering few = {.begun = CLUSTER_GATHERING_MEMBERS_MIN - 1};
-    ND_ASSERT(!tick(&few, 1000, 100));
-    cluster_gathering many = {.begun = 200};
-    ND_ASSERT(!tick(&many, 1000, 70));
+    cluster_gathering few = {.members = CLUSTER_GATHERING_MEMBERS_MIN - 1};
+    ND_ASSERT(!tick(&few, SEPARATE, 100));
+    cluster_gathering many = {.members = 200};
+    ND_ASSERT(!tick(&many, SEPARATE, 70));
     for (int i = 0; i < 3 * CLUSTER_GATHERING_TICKS; i++)
-        ND_ASSERT(tick(&many, 1000, 80));
+        ND_ASSERT(tick(&many, SEPARATE, 80));
     for (int i = 1; i < CLUSTER_GATHERING_TICKS; i++)
-        ND_ASSERT(tick(&many, 1000, 40));
-    ND_ASSERT(!tick(&many, 1000, 40));
+        ND_ASSERT(tick(&many, SEPARATE, 40));
+    ND_ASSERT(!tick(&many, SEPARATE, 40));
 }
 
 static void test_a_slow_batch_pauses_it(void)
 {
-    cluster_gathering g = {.begun = 200};
-    ND_ASSERT(tick(&g, 1000, 100));
+    cluster_gathering g = {.members = 200};
+    ND_ASSERT(tick(&g, SEPARATE, 100));
     cluster_gathering_note_slow_batch(&g, 100, 30);
     ND_ASSERT(!cluster_gathering_is_on(&g, 219) && cluster_gathering_is_on(&g, 220));
 }
 
-static void test_a_mildly_slow_node_costs_little(void)
+/* Returns the transactions of all ticks. */
+static uint64_t run(cluster_gathering *g, uint64_t gathered, uint64_t gathering_busy_percent)
 {
-    for (uint64_t gathered = 0; gathered < 850; gathered += 50) {
-        cluster_gathering g = {.begun = 200};
-        uint64_t total = 0;
-        bool gathers = false;
-        for (int i = 0; i < 1000; i++) {
-            total += gathers ? gathered : 1000;
-            gathers = gathers ? tick(&g, gathered, 40) : tick(&g, 1000, 100);
+    uint64_t total = 0;
+    bool gathers = cluster_gathering_is_on(g, g->last_tick.at_us / 1000);
+    for (int i = 0; i < TICKS; i++) {
+        total += gathers ? gathered : SEPARATE;
+        gathers = gathers ? tick(g, gathered, gathering_busy_percent) : tick(g, SEPARATE, 100);
+    }
+    return total;
+}
+
+static void test_a_slow_node_costs_little_even_if_other_commands_keep_the_worker_busy(void)
+{
+    for (uint64_t busy_percent = 40; busy_percent <= 100; busy_percent += 60)
+        for (uint64_t gathered = 0; gathered < SEPARATE; gathered += 20) {
+            cluster_gathering g = {.members = 200};
+            ND_ASSERT(100 * run(&g, gathered, busy_percent) >= 95 * SEPARATE * TICKS);
         }
-        ND_ASSERT(total >= 950 * 1000);
+}
+
+static void test_a_rate_from_a_calmer_time_does_not_last(void)
+{
+    cluster_gathering g = {.members = 200};
+    ND_ASSERT(tick(&g, SEPARATE / 10, 100));
+    ND_ASSERT(100 * run(&g, SEPARATE / 5, 100) >= 94 * SEPARATE * TICKS);
+}
+
+static void test_a_gain_is_kept_through_a_stall(void)
+{
+    cluster_gathering g = {.members = 200};
+    ND_ASSERT(tick(&g, SEPARATE, 100) && tick(&g, 2 * SEPARATE, 100) && tick(&g, 0, 100));
+    ND_ASSERT(100 * run(&g, 2 * SEPARATE, 100) >= 2 * 98 * SEPARATE * TICKS);
+}
+
+static void test_the_gaps_between_bursts_do_not_count(void)
+{
+    cluster_gathering g = {.members = 200};
+    ND_ASSERT(tick(&g, SEPARATE, 100));
+    for (int burst = 0; burst < 20; burst++) {
+        while (g.members)
+            cluster_gathering_count_end(&g, g.last_tick.at_us);
+        ND_ASSERT(!tick(&g, 0, 0) && !tick(&g, 0, 0));
+        while (g.members < 200)
+            cluster_gathering_count_begin(&g, g.last_tick.at_us);
+        ND_ASSERT(tick(&g, SEPARATE - 200, 100));
     }
 }
 
@@ -51,6 +91,9 @@ int main(void)
 {
     test_it_needs_many_transactions_and_a_busy_worker();
     test_a_slow_batch_pauses_it();
-    test_a_mildly_slow_node_costs_little();
+    test_a_slow_node_costs_little_even_if_other_commands_keep_the_worker_busy();
+    test_a_rate_from_a_calmer_time_does_not_last();
+    test_a_gain_is_kept_through_a_stall();
+    test_the_gaps_between_bursts_do_not_count();
     return 0;
 }

@@ -3,6 +3,7 @@
 
 #include "base/slot.h"
 #include "clients/progress.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/coordinator/intake.h"
@@ -51,7 +52,7 @@ static void free_member(nd_engine *e, batch_member *m)
         nd_slab_free(&e->coordinator->members, m->shares, (m->n_shares + 1) * sizeof *m->shares);
     free(m->encoded_shares.p);
     free(m->reply.p);
-    e->coordinator->queue.cluster_gathering.ended++;
+    cluster_gathering_count_end(&e->coordinator->queue.cluster_gathering, e->now_us);
     nd_slab_free(&e->coordinator->members, m, m->allocated);
 }
 
@@ -272,7 +273,8 @@ static uint64_t gather_ms(const txn_batch *b) { return GATHER_MS + b->n / GATHER
 
 static bool may_gather(const nd_engine *e)
 {
-    return !e->shared_n || cluster_gathering_is_on(&e->coordinator->queue.cluster_gathering, dist_txn_now(e));
+    return !e->shared_n || cluster_gathering_is_on(&e->coordinator->queue.cluster_gathering, dist_txn_now(e)) ||
+           DISTURBS("cluster-gathers");
 }
 
 /* Whether unrelated commands should wait for this batch's locks, and then share the appends of its slices. Started at

@@ -10,7 +10,7 @@
 batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest *to)
 {
     const size_t size = ask->commands.len + ask->watches.len;
-    e->coordinator->queue.cluster_gathering.begun++;
+    cluster_gathering_count_begin(&e->coordinator->queue.cluster_gathering, e->now_us);
     batch_member *m = nd_slab_alloc(&e->coordinator->members, sizeof *m + size);
     ND_ASSERT(m);
     *m = (batch_member){
