@@ -3,6 +3,7 @@
 
 #define SAMPLE_US_MIN 50000 /* a shorter time says too little about rates */
 #define TOLERATED_SHARE 32  /* a period may lack one part in so many of the rate */
+#define SETTLED_SHARE 16    /* a rate has settled if it rises by at most one part in so many */
 #define CREDIT_PERIODS 2    /* earlier gains excuse a stall of up to so many periods */
 #define PAUSE_FACTOR 25     /* periods of pause for the loss of one period's transactions */
 
@@ -32,12 +33,17 @@ void cluster_gathering_count_end(cluster_gathering *g, uint64_t now_us)
 
 static void end_separate_period(cluster_gathering *g, int64_t per_s)
 {
+    /* The rate rises for a while when clients arrive, and when those of common batches drift apart again. */
+    const int64_t before = g->separate_per_s;
+    const bool has_settled = per_s && per_s <= before + before / SETTLED_SHARE;
     g->separate_per_s = per_s;
     g->deficit_per_s = 0;
-    if (g->paused_periods)
+    if (g->paused_periods) {
         g->paused_periods--;
-    else if (g->busy_ticks_left && per_s)
+    } else if (g->busy_ticks_left && has_settled) {
+        g->separate_per_s = per_s > before ? per_s : before;
         g->periods_left = CLUSTER_GATHERING_PERIODS;
+    }
 }
 
 static void stop_gathering(cluster_gathering *g)
@@ -45,6 +51,7 @@ static void stop_gathering(cluster_gathering *g)
     g->periods_left = 0;
     if (g->deficit_per_s > 0)
         g->paused_periods = (uint32_t)(PAUSE_FACTOR * g->deficit_per_s / g->separate_per_s);
+    g->separate_per_s = 0;
 }
 
 static void end_gathered_period(cluster_gathering *g, int64_t per_s)
