@@ -38,7 +38,9 @@ from tools.bench import scaling as scaling_run
 from tools.bench import snapshot as snapshot_run
 from tools.bench import sql as sql_run
 from tools.bench import startup as start_run
+from tools.bench import transactions as transaction_run
 from tools.bench import volume as volume_run
+from tools.bench import zones as zone_run
 from tools.bench.cells import BenchCommand, LoadSettings, Measurement
 from tools.bench.servers import NodeServer, RedisServer, Server, fill_keys, repository_root
 from tools.support.cluster import ROOT
@@ -226,6 +228,31 @@ def paired(base: Path, baseline: Path, workloads: tuple[str, ...], workers: int,
         for workload, *figures in measured:
             cells = (f"{median:.2f} ({low:.2f}–{high:.2f})".ljust(20) for low, median, high in figures)
             console.print(f"{workload:9}{''.join(cells)}", highlight=False)
+
+
+@main.command()
+@directory_option
+@click.argument("baseline", type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path))
+@click.argument("workloads", nargs=-1, type=click.Choice([*transaction_run.WORKLOADS]))
+@click.option("--workers", default=4, show_default=True, type=click.IntRange(1), help="Of each node.")
+@click.option("--clients", default=192, show_default=True, type=click.IntRange(1))
+@click.option("--turns", default=12, show_default=True, type=click.IntRange(2), help="Of each cluster.")
+@click.option("--slowdown", default=10, show_default=True, type=click.IntRange(1), help="Of the nodes' clocks.")
+def transactions(base: Path, baseline: Path, workloads: tuple[str, ...], **options: int) -> None:
+    """Compares transactions on three nodes with those of BASELINE, a built checkout, and predicts their limit."""
+    names = workloads or [*transaction_run.WORKLOADS]
+    measured = transaction_run.compare(base, baseline, names, transaction_run.Options(**options))
+    with contextlib.closing(measured):
+        for comparison in measured:
+            console.print(*transaction_run.describe(comparison), sep="\n", highlight=False)
+
+
+@main.command()
+@directory_option
+def zones(base: Path) -> None:
+    """Counts the round trips between zones that commands take, with balanced leaders and with leader_zones."""
+    for line in zone_run.measure(base):
+        console.print(line, highlight=False)
 
 
 @main.command()
