@@ -79,7 +79,7 @@ static uint32_t estimate_copied_leaves(const nd_store *s, const nd_vs *v)
 static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_group *g)
 {
     if (v->slice == 0) {
-        v->slice = s->slice_next++ | s->slice_order;
+        v->slice = nd_take_slice_number(s) | s->slice_order;
         v->slice_durable = false;
     }
     /* Rows that a split took from their group may be ahead of a new group that has applied nothing. */
@@ -92,7 +92,7 @@ static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_gro
         .rows = v->dirty,
         .vshard = (uint32_t)(v - s->vs),
         .slice_drop = v->slice_drop,
-        .stage = staged ? s->slice_next++ | (v->slice & ND_SLICE_ADJACENT) : 0,
+        .stage = staged ? nd_take_slice_number(s) | (v->slice & ND_SLICE_ADJACENT) : 0,
         .leaves = leaves,
         .slice_durable = v->slice_durable,
         .head = {v->slice, v->founder, index, g->applied_term, v->keys.count, v->hash, v->expiring, v->answers,

@@ -207,7 +207,7 @@ int nd_install_begin(nd_store *s, uint32_t vshard, uint32_t group, nd_install **
     if (!in)
         return -ENOMEM;
     const uint32_t founder = s->vs[vshard].owned ? s->vs[vshard].founder : group;
-    *in = (nd_install){.s = s, .vshard = vshard, .group = founder, .slice = s->slice_next++ | s->slice_order};
+    *in = (nd_install){.s = s, .vshard = vshard, .group = founder, .slice = nd_take_slice_number(s) | s->slice_order};
     *out = in;
     return 0;
 }
