@@ -64,6 +64,7 @@ from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.document_copies import DocumentCopies
 from workers.shard.eviction import Eviction
 from workers.shard.reclaim import Reclaimer
+from workers.shard.recovery_progress import RecoveryProgress
 from workers.shard.shared_disk import SharedDisk
 from workers.shard.splitter import Splitter
 from workers.shard.turn import TurnRunner
@@ -139,10 +140,10 @@ class Worker:
 
     # ---- start and stop ----
 
-    def start(self) -> None:
-        """Recovers the data, then starts listening."""
+    def _recover(self) -> None:
         boot = self.boot
         self.ledger[ROWS][boot.worker] = self.memory.rows  # so that the others make room for the log's replay
+        progress = RecoveryProgress(self.metrics, now_us)
         self.store = recovery.open_or_rebuild_store(boot)
         self._began_marked &= self.store.file_damaged()  # a rebuilt file starts without a mark
         self._store_health = StoreHealth(lambda: self.boot, self.store, self.metrics, self._began_marked)
@@ -152,8 +153,15 @@ class Worker:
         self.disk = SharedDisk(boot, self.metrics)
         self._preloader = recovery.build_preloader(boot)
         sync_us = native.histogram_pointer(self.metrics, "wal_sync_us")
-        self.log = recovery.open_log(boot, self.store, self.engine, now_us, sync_us, self.disk, self._preloader)
+        self.log = recovery.open_log(
+            boot, self.store, self.engine, now_us, sync_us, self.disk, self._preloader, progress
+        )
         self.groups = self.log.groups
+
+    def start(self) -> None:
+        """Recovers the data, then starts listening."""
+        boot = self.boot
+        self._recover()
         self._adapt_to_host()
         self.turns = TurnRunner(
             self.engine,

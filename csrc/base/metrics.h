@@ -115,6 +115,7 @@ typedef struct nd_metrics {
     uint64_t node_is_stopping; /* written by the supervisor */
     uint64_t stop_barrier;     /* workers/runtime/stop_barriers.py */
     uint64_t sql_port_opening; /* workers/engines/sql/port_gate.py */
+    uint64_t log_read_percent, log_replayed_percent; /* workers/shard/recovery_progress.py */
     uint64_t commands, commands_write, commands_noop, commands_read, commands_stale, commands_python,
         commands_forwarded, commands_served_for_peers;
     uint64_t doubts_applied, doubts_resent, doubts_unknown; /* forwarded writes whose outcome was asked for */

@@ -70,7 +70,9 @@ def _check_worker_state(worker: ProcessFacts) -> ReadinessCheck:
         case ProcessState.READY:
             return ReadinessCheck(worker.name, ok=True)
         case ProcessState.STARTING:
-            return ReadinessCheck(worker.name, ok=False, detail="starting: recovering its log, not yet listening")
+            read, replayed = worker.counters.values["log_read_percent"], worker.counters.values["log_replayed_percent"]
+            detail = f"starting: recovering its log ({read} % read, {replayed} % replayed), not yet listening"
+            return ReadinessCheck(worker.name, ok=False, detail=detail)
         case ProcessState.DRAINING:
             return ReadinessCheck(worker.name, ok=False, detail="draining")
         case ProcessState.DOWN:

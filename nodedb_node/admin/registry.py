@@ -452,6 +452,8 @@ PROCESS_WORDS = frozenset(
         "node_is_stopping",
         "stop_barrier",
         "sql_port_opening",
+        "log_read_percent",
+        "log_replayed_percent",
     }
 )
 """The fields of the counter block that are exposed through PROCESS_METRICS, or that only other processes read."""

@@ -79,6 +79,8 @@ class LogConfig(NamedTuple):
     names: MemberMap | None = None  # maps Raft members to worker processes; None: this replica is `node` in every group
     window_bytes: int = 64 * MIB  # what all groups together may send to one member before it acknowledges any
     flapping_wait_us: int = 0  # see MultiConfig
+    on_read: recovery.Progress = recovery.ignore_progress  # recovery first reads and checks all segments
+    on_replayed: recovery.Progress = recovery.ignore_progress
 
     def member(self, group: int) -> NodeNumber:
         """Returns this process's member number in the group."""
@@ -112,7 +114,7 @@ def open_log(
     StartError if the log is damaged or too new.
     """
     try:
-        recovered = recovery.recover(source)
+        recovered = recovery.recover(source, config.on_read)
         try:
             opened = _build_raft_log(
                 recovered, config, held, apply, now_us, sync_us, snapshots, machine, table, checkpoint
@@ -163,11 +165,8 @@ def _build_raft_log(
             raise LogTooNew(recovered.source.path, f"group {group} has other voters than this node")
         born = _groups_split_since_checkpoint(wal_index, held) if table is not None else {}
         after = dict.fromkeys([*held, *gone, *born], EVERYTHING)
-        recovery.replay(
-            recovered,
-            after | {group: row.index for group, row in alone.items()},
-            _wrap_apply_to_record_halts(apply, halts),
-        )
+        after |= {group: row.index for group, row in alone.items()}
+        recovery.replay(recovered, after, _wrap_apply_to_record_halts(apply, halts), config.on_replayed)
         if table is not None and machine is not None:
             children = _SplitRecovery(
                 recovered, io, config, SplitEngine(machine.handle), table, _wrap_apply_to_record_halts(apply, halts)

@@ -21,6 +21,12 @@ from nodedb_node.storage.journal import SESSION_VERSION, JournaledAppends
 
 BATCH_RECORDS = 4096
 
+Progress = Callable[[int, int], None]  # is called with the number of finished segments, and the number of all
+
+
+def ignore_progress(done: int, total: int) -> None:
+    pass
+
 
 class LogDamaged(StartError):
     """The write-ahead log is corrupt. The message names the file and offset, and says what to do."""
@@ -90,7 +96,7 @@ class RecoveredLog:
         while self.segments and not self.segments[-1].appends:
             self.source.remove(self.segments.pop().header.number)
 
-    def entries(self, after: dict[int, int]) -> Iterator[tuple[Any, int]]:
+    def entries(self, after: dict[int, int], on_progress: Progress = ignore_progress) -> Iterator[tuple[Any, int]]:
         """(nd_wal_rec array, count): live entries with index > after[group], a group's in order, many at a time.
 
         The array and the payloads it points to are valid until the next step.
@@ -99,9 +105,13 @@ class RecoveredLog:
         cap = max(BATCH_RECORDS, self.wal_index.records_max())
         array = ffi.new("nd_wal_rec[]", cap)
         off = ffi.new("uint64_t *")
-        for known in self.segments:
-            if not known.appends or not any(index > floor[g] for g, index in known.last.items()):
-                continue
+        needed = [
+            known
+            for known in self.segments
+            if known.appends and any(index > floor[g] for g, index in known.last.items())
+        ]
+        for done, known in enumerate(needed):
+            on_progress(done, len(needed))
             view = self.source.read(known.header.number)
             off[0] = 0
             while off[0] < known.stop_off:
@@ -129,18 +139,18 @@ class RecoveredLog:
         self.wal_index.close()
 
 
-def recover(source: SegmentFiles) -> RecoveredLog:
+def recover(source: SegmentFiles, on_progress: Progress = ignore_progress) -> RecoveredLog:
     """Reads every segment, oldest first. Raises LogDamaged or LogTooNew if the log cannot be used."""
     recovered = RecoveredLog(source)
     try:
-        index_all_segments(recovered)
+        index_all_segments(recovered, on_progress)
     except BaseException:
         recovered.close()
         raise
     return recovered
 
 
-def index_all_segments(recovered: RecoveredLog) -> None:
+def index_all_segments(recovered: RecoveredLog, on_progress: Progress = ignore_progress) -> None:
     """Indexes every segment. After an error, everything before the damage remains available."""
     source = recovered.source
     numbers = source.numbers()
@@ -148,6 +158,7 @@ def index_all_segments(recovered: RecoveredLog) -> None:
         if number != numbers[0] + at:
             raise LogDamaged(source.name(numbers[0] + at), 0, "the file is missing, but later segments exist")
         _index_segment(recovered, number)
+        on_progress(at + 1, len(numbers))
     if isinstance(source, LogDirectory):
         check_journal(source.journaled, source.path)
 
@@ -236,10 +247,15 @@ def _raise_segment_error(recovered: RecoveredLog, number: int, code: int, end: L
     raise LogDamaged(source.name(number), end.stop_off, "an append does not follow the one before it")
 
 
-def replay(recovered: RecoveredLog, after: dict[int, int], apply: Callable[[Any, int], None]) -> int:
+def replay(
+    recovered: RecoveredLog,
+    after: dict[int, int],
+    apply: Callable[[Any, int], None],
+    on_progress: Progress = ignore_progress,
+) -> int:
     """Calls apply(records, n) for all live entries after the indexes in `after`, and returns their number."""
     total = 0
-    for array, n in recovered.entries(after):
+    for array, n in recovered.entries(after, on_progress):
         apply(array, n)
         total += n
     return total

@@ -14,7 +14,13 @@ UP = MemberLiveness(Liveness.ALIVE, 9.0)
 ALIVE = {one.node_id: UP for one in CLUSTER.nodes[1:]}
 FAILURES = [
     ("drain", node(draining=True), "clients should go elsewhere"),
-    ("worker-1", with_worker(1, state=ProcessState.STARTING), "recovering its log"),
+    (
+        "worker-1",
+        with_worker(
+            1, state=ProcessState.STARTING, counters=block({"log_read_percent": 100, "log_replayed_percent": 7})
+        ),
+        "recovering its log (100 % read, 7 % replayed)",
+    ),
     ("worker-0", with_worker(0, state=ProcessState.DRAINING), "draining"),
     ("worker-0", with_worker(0, state=ProcessState.DOWN), "supervisor starts it again"),
     ("loop", with_worker(1, heartbeat_age_ms=5_001), "worker-1: loop has not turned for 5001 ms"),

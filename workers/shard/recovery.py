@@ -46,6 +46,7 @@ from nodedb_node.system import process_data_limit_bytes, read_text
 from workers.shard.checkpoint import Checkpointer, Limits
 from workers.shard.preload import Preloader
 from workers.shard.rebuild import rebuild_store, store_path
+from workers.shard.recovery_progress import RecoveryProgress
 from workers.shard.shared_disk import SharedDisk
 
 SEGMENT_BYTES_MIN = 20 * MIB  # large enough for the largest log entry
@@ -211,27 +212,9 @@ def write_checkpoint(store: Store, cuts: list[GroupCut]) -> bool:
     return done is not None
 
 
-def open_log(
-    boot: BootParams,
-    store: Store,
-    engine: Engine,
-    now_us: Callable[[], int],
-    sync_us: Any,
-    shared: SharedDisk | None = None,
-    preloader: Preloader | None = None,
-) -> RaftLog:
-    """Opens the worker's log, replays it into the store, and returns it ready for writing."""
-    held, table, split = {}, read_checkpointed_splits(store), SplitEngine(engine.handle)
-    for number, first in table.own.items():
-        split.transfer_vshards_to_child(number, first)
-    for group in worker_groups_after_splits(boot, table.own):
-        header = store.group(group)
-        held[int(group)] = CheckpointedGroup(header.applied_index, header.applied_term, header.state)
-        engine.set_applied(group, header.applied_index, header.applied_term)
-    path = os.path.join(boot.worker_dir, "wal")
-    os.makedirs(path, exist_ok=True)
+def _log_config(boot: BootParams, path: str, split: SplitEngine) -> LogConfig:
     wal, disk = boot.config.wal, os.statvfs(path)
-    config = LogConfig(
+    return LogConfig(
         backend=wal.backend,
         segment_bytes=log_segment_bytes(wal.segment_bytes, disk.f_blocks * disk.f_frsize, boot.workers),
         floor_bytes=wal.floor_bytes,
@@ -246,7 +229,34 @@ def open_log(
         began_us=boot.spawned_us,
         names=ClusterMemberMap(NodeNumber(boot.member), boot.cluster, split.first_vshard),
     )
-    snapshots = SnapshotFiles(os.path.join(boot.worker_dir, "snapshots"), store, split.stored_vshards, wal.floor_bytes)
+
+
+def open_log(
+    boot: BootParams,
+    store: Store,
+    engine: Engine,
+    now_us: Callable[[], int],
+    sync_us: Any,
+    shared: SharedDisk | None = None,
+    preloader: Preloader | None = None,
+    progress: RecoveryProgress | None = None,
+) -> RaftLog:
+    """Opens the worker's log, replays it into the store, and returns it ready for writing."""
+    held, table, split = {}, read_checkpointed_splits(store), SplitEngine(engine.handle)
+    for number, first in table.own.items():
+        split.transfer_vshards_to_child(number, first)
+    for group in worker_groups_after_splits(boot, table.own):
+        header = store.group(group)
+        held[int(group)] = CheckpointedGroup(header.applied_index, header.applied_term, header.state)
+        engine.set_applied(group, header.applied_index, header.applied_term)
+    path = os.path.join(boot.worker_dir, "wal")
+    os.makedirs(path, exist_ok=True)
+    config = _log_config(boot, path, split)
+    if progress is not None:
+        config = config._replace(on_read=progress.on_read, on_replayed=progress.on_replayed)
+    snapshots = SnapshotFiles(
+        os.path.join(boot.worker_dir, "snapshots"), store, split.stored_vshards, config.floor_bytes
+    )
     starting = may_write = True  # the replay writes its own checkpoints during startup, until the disk is full
 
     def make_room() -> None:
