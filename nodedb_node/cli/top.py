@@ -82,7 +82,8 @@ def _worker_row(one: WorkerActivity) -> list[str]:
 def _session_row(session: BlockingSession) -> list[str]:
     age = f"{session.transaction_seconds:.1f} s" if session.transaction_seconds else "-"
     query = " ".join(session.query.split())
-    detail = f"{session.state}, {session.address} user={session.user} name={session.application}: "
+    name = f" name={session.application}" if session.application else ""
+    detail = f"{session.state}, {session.address} user={session.user}{name}: "
     detail += query[:QUERY_CHARS] + "…" * (len(query) > QUERY_CHARS)
     return [f"pid {session.pid}", str(session.node), str(session.waiters), age, detail]
 

@@ -95,6 +95,13 @@ def test_copy_freeze_commits_in_batches_and_says_so(two_workers: int) -> None:
         assert sql.execute("SELECT count(*) FROM frozen").fetchall() == [(1_000,)]
 
 
+def test_the_manuals_transfer_prints_what_it_shows(two_workers: int) -> None:
+    session = re.search(r"```text\n(=> CREATE TABLE accounts.*?)```", (ROOT / "docs/sql.md").read_text(), re.DOTALL)[1]
+    statement = re.compile(r"^=> (.*)\n", re.MULTILINE)
+    printed = client("psql", two_workers, "-X", *(f"--command={text}" for text in statement.findall(session)))
+    assert printed.split() == statement.sub("", session).split()
+
+
 def test_psql_and_the_information_schema_show_constraints(two_workers: int) -> None:
     with connected(two_workers) as sql:
         sql.execute("CREATE TABLE shops (id serial PRIMARY KEY, code char(3) UNIQUE, rent numeric(7, 2) DEFAULT 5)")
