@@ -16,7 +16,9 @@ from tests.sim.swarm import swarm, varied
 
 @click.command()
 @click.option("--seed", type=int, help="Replays this one. The default is a random one, or 1 with --mutations.")
-@click.option("--spec", "name", help="The default is `mixed`. --swarm takes a pattern, such as 'order-*', or runs all.")
+@click.option(
+    "--spec", "name", help="The default is `mixed`. --swarm takes patterns, as in 'order-*,splits', or runs all."
+)
 @click.option("--steps", type=int, default=0, help="Messages, ticks and disk completions under faults; 0: the spec's.")
 @click.option("--swarm", "minutes", type=float, default=0.0, help="Explore seeds and specs for so long, on one core.")
 @click.option("--varied", "vary", is_flag=True, help="With the part of the spec's faults that the swarm takes.")
@@ -32,7 +34,8 @@ def main(
         if unknown := [one for one in names if one not in MUTATIONS]:
             raise click.UsageError(f"no such mutation: {', '.join(unknown)}")
         sys.exit(0 if check_mutations(names, 1 if seed is None else seed) else 1)
-    matches = fnmatch.filter(specs.names(), name or ("*" if minutes else "mixed"))
+    patterns = (name or ("*" if minutes else "mixed")).split(",")
+    matches = [spec for spec in specs.names() if any(fnmatch.fnmatch(spec, pattern) for pattern in patterns)]
     if not matches or (len(matches) > 1 and not minutes):
         raise click.UsageError(f"--spec must be one of {', '.join(specs.names())}")
     if minutes:

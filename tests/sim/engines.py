@@ -170,7 +170,7 @@ class EngineProcess(Process):
         super().__init__(cluster, node, worker)
         self.directory = tempfile.mkdtemp(prefix="nodedb-sim-", dir="/dev/shm" if os.path.isdir("/dev/shm") else None)
         self.engine: Engine | None = None
-        self.address = b""
+        self.address = self.worker_address = b""
         self.remotes: dict[int, int] = {}  # nodes with a stream → its number
         self._clients: dict[int, Client] = {}  # by descriptor
         self._answers = select.poll()
@@ -213,19 +213,28 @@ class EngineProcess(Process):
         self.engine = engine = Engine(config, self._rows, table(), self._host.memory.metrics(self.worker + 1))
         for kind, text in native.error_reply_texts(shape.deadline_ms).items():
             engine.set_error_text(kind, text)
-        engine.level(levels.OWN)
+        engine.level(levels.INDEPENDENT_REQUESTS - 1 if self.cluster.spec.cluster.is_upgrading else levels.OWN)
         engine.set_member_number(self.node)
         self._rings = NativeRingSet(self._host.memory, self.worker + 1, self._host.bells, 1 << 24)
         self._page = RoutingTableReader(self._host.memory)
         engine.attach_rings(self._rings.handle, self._page.handle)
+        self._sockets = select.poll()
+        self._sockets.register(engine.epoll_fd(), select.POLLIN)
+        self.address = self._listen(native.PORT_SHARED)
+        self.worker_address = self._listen(native.PORT_WORKER)
+        for node in self.cluster.nodes:
+            engine.advertise_node(node, f"node-{node}", 6390, 0)
+        for worker in range(workers):
+            engine.set_worker_address(worker, f"node-{self.node}", 6390 + worker)
+
+    def _listen(self, port_kind: int) -> bytes:
         listener = socket.socket(socket.AF_UNIX)
         listener.bind("")  # to a name of the kernel's choice
         listener.listen(64)
         listener.setblocking(False)
-        self.address = listener.getsockname()
-        self._sockets = select.poll()
-        self._sockets.register(engine.epoll_fd(), select.POLLIN)
-        engine.listen(listener.detach(), native.PORT_SHARED)
+        address = listener.getsockname()
+        self.engine.listen(listener.detach(), port_kind)
+        return address
 
     def _close_engine(self) -> None:
         """After its life: a turn may have been under way when it ended."""
@@ -522,8 +531,15 @@ class EngineProcess(Process):
             self.engine.remote_up(node, False)
         self.remotes[node] = number if up else -number
         if up:
+            shape = self.cluster.spec.cluster
+            self.engine.remote_range(node, vshards_of_worker(self.worker, shape.groups, shape.workers))
             self.engine.remote_up(node, True)
         self.turns.on_remote(True)
+
+    def hear_leaving(self, now: int, node: int, number: int) -> None:
+        """The node's process is about to close this stream, as at a planned stop."""
+        if self.remotes.get(node) == number:
+            self.engine.set_remote_leaving(node)
 
     def _beat(self, life: int) -> None:
         if life == self.life:

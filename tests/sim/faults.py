@@ -92,6 +92,11 @@ class Injector:
         streams = self.cluster.streams[self.cluster.any_worker()]
         return streams.reset(*self.world.rng.sample(list(self.cluster.nodes), 2))
 
+    def do_close(self, for_us: int) -> bool:
+        """The stream between two engines is closed in order, as at a planned stop."""
+        streams = self.cluster.streams[self.cluster.any_worker()]
+        return streams.close_in_order(*self.world.rng.sample(list(self.cluster.nodes), 2))
+
     def do_clog(self, for_us: int) -> bool:
         """Swizzle: links stop one by one and are let go one by one; what was sent arrives late."""
         nodes = self.world.rng.sample(list(self.cluster.nodes), self.world.between(1, len(self.cluster.nodes) - 1))

@@ -17,12 +17,16 @@ BURSTS = (1, 1, 3, 12)
 DEPTHS = (2, 3, 10, 60)
 PATIENCES_US = (150_000, 400_000, 60_000_000)  # a client sends no more after so long without a reply
 PLAIN_SHARE = 0.4  # of the connections; they never wait for themselves, whatever the mix of the others
+WIDE_SHARE = 0.4  # of those: they use all slots, so that later commands pass one that waits for its slot
+DIRECT_SHARE = 0.2  # of those: they use a worker's own port, as cluster clients do
 PLAIN_VERBS = [("string", "GET"), ("string", "INCRBY")]
 
 
 def with_client_errors(reply: Any) -> Any:
     if isinstance(reply, list):
         return [*map(with_client_errors, reply)]
+    if isinstance(reply, ErrorReply) and reply.kind == "MOVED":  # to these clients, a refusal like any other
+        return node_client.ErrorReply(f"-TRYAGAIN {reply}".encode())
     return node_client.ErrorReply(f"-{reply}".encode()) if isinstance(reply, ErrorReply) else reply
 
 
@@ -33,7 +37,8 @@ class PipelineClients:
 
     def __init__(self, cluster: Any, anchors: list[str]) -> None:
         self.cluster = cluster
-        self.mix = draw_mix(cluster.world.rng, [beside(anchor, "stream") for anchor in anchors])
+        self.anchors = [beside(anchor, "stream") for anchor in anchors]
+        self.mix = draw_mix(cluster.world.rng, self.anchors)
         self.counters = Counter[str]()
         self.connection_numbers = itertools.count()
         self.histories: dict[str, list[Any]] = {"replies": []}
@@ -94,10 +99,13 @@ class PipelineClient:
         if self.process.alive:
             name = f"c{next(workload.connection_numbers)}n{self.process.node}"
             mix = workload.mix
+            address = self.process.address
             if self.world.chance(PLAIN_SHARE):
-                mix = Mix(["plain"], PLAIN_VERBS, [self.world.rng.choice(mix.anchors)])
+                anchors = workload.anchors if self.world.chance(WIDE_SHARE) else [self.world.rng.choice(mix.anchors)]
+                mix = Mix(["plain"], PLAIN_VERBS, anchors)
+                address = self.process.worker_address if self.world.chance(DIRECT_SHARE) else address
             self.pipeline = Pipeline(name, self.world.rng, mix, workload.counters)
-            self.link = Link(self.process.address)
+            self.link = Link(address)
             self.process.come(self)
 
     def look(self) -> None:

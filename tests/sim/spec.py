@@ -24,6 +24,7 @@ class ClusterShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     inflight_messages_max: int = 8
     uncommitted_bytes_max: int = 200_000
     groups_per_turn: int = 256
+    is_upgrading: bool = False  # the cluster is still at the last release's apply level
     steady: bool = True  # every second process has C do its usual work
 
 

@@ -63,6 +63,24 @@ class Streams:
         self._end(pair, stream)
         return True
 
+    def close_in_order(self, node: int, other: int) -> bool:
+        """The first node announces the end of its stream to the other, and waits until that has its replies."""
+        pair = min(node, other), max(node, other)
+        stream, peer = self._streams[pair], self._processes[other]
+        if stream.up:
+            peer.arrive(peer.hear_leaving, node, stream.number)
+            self._world.after(LOOK_US, self._end_when_answered, pair, stream.number, node, peer)
+        return stream.up
+
+    def _end_when_answered(self, pair: tuple[int, int], number: int, node: int, peer: Any) -> None:
+        stream = self._streams[pair]
+        if stream.number != number:
+            return
+        if peer.alive and peer.engine.awaits_remote(node):
+            self._world.after(LOOK_US, self._end_when_answered, pair, number, node, peer)
+        else:
+            self._end(pair, stream)
+
     def _arrive(self, stream: Stream, number: int, source: int, node: int) -> None:
         """Everything that is due, in order, if there is a way."""
         if number != stream.number:

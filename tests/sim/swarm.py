@@ -27,6 +27,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("nodedb_node/raft", "nodedb_node/multiraft", "tests/sim")
 STEPS = (5_000, 60_000)
 KEEP = 0.6
+UPGRADING_SHARE = 0.25  # of the runs that disturb
 RUNS_FOR_ALL_MARKS = 24  # so many runs that disturb must reach every mark in C
 FATAL = {"raft-halt"}  # a group that stops is a finding
 
@@ -71,6 +72,7 @@ def varied(spec: Spec, seed: int, without: frozenset[str] = frozenset()) -> Spec
     crash = {point: chance for point, chance in spec.crash.items() if rng.random() < KEEP and point not in without}
     nodes = rng.randrange(spec.cluster.voters, 8) if spec.transactions is None else spec.cluster.nodes
     shape = replace(spec.cluster, nodes=nodes, checkpoint_entries=rng.choice([20, 80, 300]))
+    shape = replace(shape, is_upgrading=spec.disturbs and rng.random() < UPGRADING_SHARE)
     return replace(
         spec,
         cluster=shape,
