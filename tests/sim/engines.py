@@ -40,6 +40,7 @@ from tests.sim.process import Process
 from tests.sim.replica import Log
 from tests.sim.store import Snapshot
 from workers.commands.table import build_cmdtab
+from workers.runtime import expiry
 from workers.shard.turn import TurnRunner
 
 TICK_US = 100_000
@@ -215,6 +216,7 @@ class EngineProcess(Process):
             engine.set_error_text(kind, text)
         engine.level(levels.INDEPENDENT_REQUESTS - 1 if self.cluster.spec.cluster.is_upgrading else levels.OWN)
         engine.set_member_number(self.node)
+        engine.share_maxmemory(self._host.memory)
         self._rings = NativeRingSet(self._host.memory, self.worker + 1, self._host.bells, 1 << 24)
         self._page = RoutingTableReader(self._host.memory)
         engine.attach_rings(self._rings.handle, self._page.handle)
@@ -509,6 +511,10 @@ class EngineProcess(Process):
     def begin_checkpoint(self, now: int) -> None:
         self._cold_rows.begin_checkpoint()
 
+    def set_maxmemory(self, now: int, limit_bytes: int) -> None:
+        self.engine.set_maxmemory(native.POLICIES["volatile-lru"], limit_bytes)
+        self.turns.on_clients()
+
     def take_remote(self, now: int, node: int, number: int, kind: int, body: bytes) -> None:
         """A message of another node's engine, on that stream."""
         assert self.engine is not None
@@ -553,4 +559,6 @@ class EngineProcess(Process):
             if not self._refused_ticks:
                 self.engine.refuse_writes(-1)
         self.turns.on_deadlines(False)
+        if self.cluster.spec.has_fault("full_memory"):  # only then do many keys expire
+            self.engine.sweep_expired(self.turns.read_timestamp(), self.tell_time(), expiry.ROWS, expiry.COLD_ROWS)
         self.turns.propose()

@@ -244,6 +244,17 @@ class Injector:
             process.stops_for_us = for_us
         return True
 
+    def do_full_memory(self, for_us: int) -> bool:
+        """A node evicts all keys that expire, and then refuses writes."""
+        leader = self._leader()
+        if leader is None or not leader.alive:
+            return False
+        for worker in range(self.cluster.spec.cluster.workers):
+            process = self.cluster.process(leader.node, worker)
+            process.arrive(process.set_maxmemory, 1)
+            self.world.after(for_us, process.complete, process.life, process.set_maxmemory, 0)
+        return True
+
     # ---- disks ----
 
     def do_slow_disk(self, for_us: int) -> bool:

@@ -19,6 +19,8 @@ PATIENCES_US = (150_000, 400_000, 60_000_000)  # a client sends no more after so
 PLAIN_SHARE = 0.4  # of the connections; they never wait for themselves, whatever the mix of the others
 WIDE_SHARE = 0.4  # of those: they use all slots, so that later commands pass one that waits for its slot
 DIRECT_SHARE = 0.2  # of those: they use a worker's own port, as cluster clients do
+EXPIRING_SHARE = 0.3  # of the bursts, if memory runs out: they end with the write of a key that expires
+EXPIRING_KEYS, LIFETIME_MS_MAX = 100, 2000
 PLAIN_VERBS = [("string", "GET"), ("string", "INCRBY")]
 
 
@@ -89,9 +91,17 @@ class PipelineClient:
             self._connect()
         elif self.process.alive and is_patient and len(self.pipeline.unanswered) < self.depth:
             commands = self.pipeline.draw(self.world.between(1, self.burst))
+            if self.cluster.spec.has_fault("full_memory") and self.world.chance(EXPIRING_SHARE):
+                commands.append(self._draw_expiring_write())
             self.cluster.client_messages += 1
             self.link.socket.sendall(b"".join(encode(*words) for words in commands))
             self.process.call()
+
+    def _draw_expiring_write(self) -> tuple[Any, ...]:
+        """Nobody reads the key, so it may be evicted."""
+        key = f"{self.world.rng.choice(self.workload.anchors)}-expiring-{self.world.between(1, EXPIRING_KEYS)}"
+        self.pipeline.unanswered.append(None)
+        return "SET", key, 1, "PX", self.world.between(1, LIFETIME_MS_MAX)
 
     def _connect(self) -> None:
         workload = self.workload
