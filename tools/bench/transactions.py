@@ -99,7 +99,7 @@ class Comparison(NamedTuple):
     checkout: Result
 
     def quartiles(self, figure: str) -> list[float]:
-        """Of the checkout's figure divided by the baseline's."""
+        """Returns the quartiles of the checkout's figure divided by the baseline's."""
         pairs = zip(self.checkout.turns, self.baseline.turns, strict=True)
         return statistics.quantiles(getattr(ours, figure) / getattr(theirs, figure) for ours, theirs in pairs)
 

@@ -275,12 +275,12 @@ class OwnedTableWriter:
         await self._finish_statement(reader, await pending.changes(reader, range(pending.total)), "", ABSENT)
 
     def rows_to_copy(self, names: list[str], values: list[Texts]) -> PendingRows:
-        given = dict(zip(self._column_positions(names or self._names), values, strict=False))
-        for column in (self.table.columns[place] for place in given if self.table.columns[place].expression):
+        copied = dict(zip(self._column_positions(names or self._names), values, strict=False))
+        for column in (self.table.columns[place] for place in copied if self.table.columns[place].expression):
             raise SqlError("42P10", f'column "{column.name}" is a generated column', "COPY cannot write it")
 
         async def changes(_: CachingRowReader, part: range) -> list[RowChange]:
-            whole = {place: texts[part.start : part.stop] for place, texts in given.items()}
+            whole = {place: texts[part.start : part.stop] for place, texts in copied.items()}
             return insertions(await self._build_new_rows(whole, {}, part))
 
         return PendingRows(len(values[0]), changes)
@@ -321,11 +321,11 @@ class OwnedTableWriter:
         columns: list[Texts] = []
         for place, column in enumerate(self.table.columns):
             if (texts := whole.get(place)) is None:
-                given = cells.get(place, {})
-                texts = [given[at] for at in part if at in given]
+                by_row = cells.get(place, {})
+                texts = [by_row[at] for at in part if at in by_row]
                 if len(texts) < len(part):
                     defaults = iter(await self.default_values(column, len(part) - len(texts)))
-                    texts = [given[at] if at in given else next(defaults) for at in part]
+                    texts = [by_row[at] if at in by_row else next(defaults) for at in part]
             columns.append(self._normalize_values(place, texts))
         rows: list[Texts] = [*map(list, zip(*columns, strict=True))]
         await self._compute_generated_columns(rows)
