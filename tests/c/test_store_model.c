@@ -26,7 +26,7 @@ typedef struct world {
     row rows[VSHARDS][KEYS];
     uint64_t seed, index, filter_skips;
     int64_t now_ms; /* most expiries are within a second behind it */
-    uint32_t keys; /* so many of each vShard are used */
+    uint32_t keys;  /* so many of each vShard are used */
     bool running;
     uint8_t met[KEYS];
 } world;
