@@ -123,6 +123,7 @@ def test_the_time_limit_ends_transactions_and_statements_but_awaits_a_commit(mon
             draining = await begin_drain(port, server, transactions_s=0)
             rest = await reader.read()
             assert b"57P01" in rest and b"57014" not in rest
+            assert b"SERROR" not in rest and wire.ready_for_query("I") not in rest  # a pool would keep the connection
             writer.close()
             with pytest.raises(psycopg.OperationalError, match="go elsewhere"):
                 await idle.execute("COMMIT")

@@ -304,6 +304,8 @@ class Protocol:
                 try:
                     yield from self._handle_message(kind, body)
                 except SqlError as fault:
+                    if self.is_ending and fault.code == "57P01":  # as in PostgreSQL, it is FATAL, and nothing follows
+                        raise
                     yield from self._send_error(fault)
                     failed = kind != b"Q"
             if kind in (b"Q", b"S"):
