@@ -43,6 +43,9 @@ def parameter_to_text(oid: int, binary: bool, data: bytes) -> str:
     try:
         if oid in types.BY_ARRAY:
             element = types.BY_ARRAY[oid].oid
+            if element == types.BPCHAR.oid:  # it is compared with columns, which are kept without their padding
+                texts = parse_array(binary_to_text(oid, data) if binary else data.decode())
+                return _format_list([text and text.rstrip(" ") for text in texts], element)
             return (
                 _format_list(_decode_binary_array(data), element) if binary else array_to_list(data.decode(), element)
             )
@@ -133,8 +136,6 @@ def _format_list(values: Sequence[str | bytes | None], oid: int) -> str:
     if oid in INTEGERS and not all(text is None or INTEGER.fullmatch(text) for text in texts):
         raise ValueError("an element is not an integer")  # duckdb would round it
     texts = [text and _escape_blob(text) for text in texts] if oid == types.BYTEA.oid else texts
-    if oid == types.BPCHAR.oid:
-        texts = [text and text.rstrip(" ") for text in texts]
     if oid == types.INET.oid:  # duckdb compares them as text
         texts = [None if text is None else parse_address(text).text for text in texts]
     quoted = ("NULL" if text is None else "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'" for text in texts)
