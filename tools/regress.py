@@ -39,10 +39,11 @@ CHANGE = re.compile(
     re.IGNORECASE,
 )
 # The answers to these describe the server or the moment, and differ between two PostgreSQL servers too.
+# No rollback follows set_config if the node accepts it, and an empty search_path would make all later scripts fail.
 OF_THE_SERVER = re.compile(
     r"\b(pg_(?!typeof|catalog\.(?!pg_))\w+|information_schema|reg(class|type|proc)\w*|tableoid|ctid|xmin|random|"
     r"gen_random_uuid|version|current_(user|schema|catalog|database|setting)|session_user|txid_\w+|tablesample|"
-    r"has_\w+_privilege)\b",
+    r"has_\w+_privilege|set_config)\b",
     re.IGNORECASE,
 )
 TEMPORARY = re.compile(r"^create temp(orary)? ", re.IGNORECASE)
