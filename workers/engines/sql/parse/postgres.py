@@ -226,10 +226,10 @@ def parse(text: str) -> Statement:
 def split_statements(text: str) -> Sequence[Statement]:
     """The statements of a text, without empty ones. Raises SqlError for tokens without an end."""
     text = _with_plain_spaces(text).strip()
+    if text.endswith(";") and "--" not in text and not (bare := text[:-1].rstrip()).endswith(";"):
+        return split_statements(bare)  # the statement's own text is asked for next, and is then not parsed again
     data = scanner.encode_statement(text)
     trees, error, position = _parse_with_stack(data)
-    if len(trees) == 1 and trees[0].get("stmt_len") == len(data) - 1:  # it ends with a semicolon
-        return [Statement(text[:-1], trees[0]["stmt"])]
     if error is None and not any("stmt_len" in one or (one.get("stmt_location") and ";" in text) for one in trees):
         return [Statement(text, one["stmt"]) for one in trees]
     if ends := [one.start for one in scanner.tokens(text) if one.text == ";"]:
