@@ -52,6 +52,7 @@ class Dispatcher:
         self._cluster_call: asyncio.Task[Any] | None = None
         self._view: CatalogView | None = None
         self._settings = SessionSettings(user, {})
+        self.settings_version = 0  # of the settings that the session has
         self._ping: tuple[str, StatementResult] | None = None  # a query such as SELECT 1, and its result
         self._asked, self._busy = 0, False
         self._transaction = -1  # the transaction for which `session.now` was set
@@ -59,6 +60,9 @@ class Dispatcher:
     def use_settings(self, settings: SessionSettings) -> None:
         """Sets the settings of the next statements."""
         self._settings, self.session.dialect = settings, settings.dialect
+        self.settings_version = settings.version
+        self.session.is_read_write = not settings.read_only
+        self.session.snapshot_use = settings.snapshot_use
         self.session.locks.timeout_ms = settings.lock_timeout_ms
         self.session.uses_indexes = settings.uses_indexes
         self.session.skips_foreign_keys = settings.skips_foreign_keys
@@ -66,8 +70,6 @@ class Dispatcher:
     def prepare(self, timeout_ms: int, mode: CommitMode, isolation: Isolation) -> None:
         """Sets how the next statement runs. A timeout of 0 selects the node's limit."""
         self.session.timeout_ms, self.session.mode = timeout_ms, mode
-        self.session.is_read_write = not self._settings.read_only
-        self.session.snapshot_use = self._settings.snapshot_use
         self.session.set_isolation(isolation)
         if self._transaction != self._settings.transactions:
             self._transaction, self.session.now = self._settings.transactions, datetime.now(UTC)

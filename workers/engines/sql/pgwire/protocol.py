@@ -182,8 +182,8 @@ class Protocol:
     def idle_limit(self) -> tuple[int, SqlError]:
         """For how many milliseconds the client may now be silent, or 0 for ever, and the error after that."""
         if self._state != "I":
-            return self.settings.duration_ms("idle_in_transaction_session_timeout"), IDLE_IN_TRANSACTION
-        return self.settings.duration_ms("idle_session_timeout") if self._is_ready else 0, IDLE_SESSION
+            return self.settings.idle_in_transaction_ms, IDLE_IN_TRANSACTION
+        return self.settings.idle_ms if self._is_ready else 0, IDLE_SESSION
 
     # ---- bytes ----
 

@@ -420,8 +420,9 @@ class Client(asyncio.Protocol):
     def _start_request(self, question: Request) -> Awaitable[Any]:
         if isinstance(question, AwaitInput):
             return self._await_input()
-        if self._dispatcher is not None:
-            self._dispatcher.use_settings(self._protocol.settings)
+        dispatcher = self._dispatcher
+        if dispatcher is not None and dispatcher.settings_version != self._protocol.settings.version:
+            dispatcher.use_settings(self._protocol.settings)
         match question:
             case RunStatement():
                 return self._call_timed(self._run_statement(question), question.text)
@@ -496,7 +497,8 @@ class Client(asyncio.Protocol):
         self._flush()
         self._input = self._loop.create_future()
         self._idle_since_s = self._loop.time()
-        self._resume_reading()
+        if self._paused:
+            self._resume_reading()
         limit_ms, fault = self._protocol.idle_limit
         timer = self._loop.call_later(limit_ms / 1000, self.terminate, fault) if limit_ms else None
         await self._input

@@ -72,9 +72,10 @@ class SessionSettings:
         self._first = dict(self._now)
         self._lasting = dict(self._now)  # the values that remain after COMMIT, without SET LOCAL
         self._saved = list[Savepoint]()  # before the transaction's first change, and at each savepoint
-        self._modes = dict[str, str]()  # until BEGIN or the first query, only those that were set
+        self._modes = dict[str, str]()  # until they are frozen, only those that were set
         self._in_block = self._has_queried = False
         self.transactions = 0  # counts finished transactions
+        self.version = 0  # counts the changes of what is derived from the values and the modes
         self._interpret_values()
         for name, value in (_parse_startup_options(started.get("options", "")) | started).items():
             if name.lower() not in (*NO_SETTINGS, "client_encoding") and not name.startswith("_pq_."):
@@ -91,8 +92,20 @@ class SessionSettings:
         self.uses_indexes = now["enable_indexscan"] == "on"
         self.skips_foreign_keys = now["session_replication_role"] == "replica"
         self.constant_settings = [name for name in CONSTANT_SETTINGS if not is_neutral(name, now[name])]
-        self._default_modes = {name: now[f"default_{name}"] for name in MODES}
+        self.idle_ms = self.duration_ms("idle_session_timeout")
+        self.idle_in_transaction_ms = self.duration_ms("idle_in_transaction_session_timeout")
         self._missing_formats = [name for name, (_, supported, _) in FORMATS.items() if now[name] not in supported]
+        if self._has_queried:
+            self._freeze_transaction_modes()
+        self._default_modes: dict[str, str] = {name: now[f"default_{name}"] for name in MODES}
+        self._interpret_modes()
+
+    def _interpret_modes(self) -> None:
+        """It must follow every change of the transaction's modes or savepoints."""
+        self.read_only = self._transaction_mode(READ_ONLY) == "on"
+        self.isolation = LEVELS[self._transaction_mode(ISOLATION)]
+        self.snapshot_use = self._find_snapshot_use()
+        self.version += 1
 
     @property
     def reported_parameters(self) -> dict[str, str]:
@@ -104,20 +117,11 @@ class SessionSettings:
         found = DURATION.fullmatch(self._now[name])
         return round(float(found[1]) * UNIT_MS[found[2]]) if found else 0
 
-    @property
-    def read_only(self) -> bool:
-        return self._transaction_mode(READ_ONLY) == "on"
-
-    @property
-    def snapshot_use(self) -> SnapshotUse:
+    def _find_snapshot_use(self) -> SnapshotUse:
         """A block that the end of a savepoint could make writable again keeps no snapshot."""
         if not (self._in_block and self.read_only) or any(saved.modes[READ_ONLY] != "on" for saved in self._saved[1:]):
             return SnapshotUse.NEVER
         return SnapshotUse.AT_FIRST_READ if self._transaction_mode(DEFERRABLE) == "on" else SnapshotUse.AT_FIRST_SCAN
-
-    @property
-    def isolation(self) -> Isolation:
-        return LEVELS[self._transaction_mode(ISOLATION)]
 
     def check_output_formats(self, result: pa.Table) -> None:
         """Refuses a result that the client expects in a format that the node lacks."""
@@ -141,6 +145,7 @@ class SessionSettings:
         if is_late and value != self._transaction_mode(name) and (name, value) != (READ_ONLY, "on"):
             raise SqlError("25001", f"{name} must be set before any query or savepoint")
         self._modes[name] = value
+        self._interpret_modes()
 
     def begin_transaction(self, options: list[Tree]) -> None:
         """Begins a transaction block."""
@@ -149,9 +154,9 @@ class SessionSettings:
         self._freeze_transaction_modes()
         self._save_initial_values()
         self._in_block = True
+        self._interpret_modes()
 
     def mark_query_started(self) -> None:
-        self._freeze_transaction_modes()
         self._has_queried = True
 
     def _save_initial_values(self) -> None:
@@ -181,13 +186,18 @@ class SessionSettings:
             self._interpret_values()
         self._modes = dict(saved.modes)
         del self._saved[places[-1] + roll_back :]
+        self._interpret_modes()
         return saved.writes
 
     def end_transaction(self, commit: bool) -> bool:
         """Ends the transaction, and returns whether a setting may have changed by that."""
-        saved, self._saved, self._modes = self._saved, [], {}
-        self._in_block = self._has_queried = False
+        self._has_queried = False
         self.transactions += 1
+        if not (self._saved or self._modes):
+            return False
+        saved, self._saved, self._modes = self._saved, [], {}
+        self._in_block = False
+        self._interpret_modes()
         if not saved:
             return False
         self._lasting = self._lasting if commit else saved[0].lasting
