@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Sequence
-from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
 import pyarrow as pa
-from msgspec import msgpack
+from msgspec import msgpack, structs
 
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery, may_call_advisory
@@ -114,7 +113,7 @@ class Dispatcher:
         result = await self._route_statement(query.text, parameters)
         signalling = query.signal_sessions(result.table, self._facts.connection.pid, self._facts.signal)
         rows = await self._call_cluster(signalling, self.session.timeout_ms)
-        return replace(result, table=rows, warning="; ".join(filter(None, [result.warning, *query.warnings])))
+        return structs.replace(result, table=rows, warning="; ".join(filter(None, [result.warning, *query.warnings])))
 
     async def _call_cluster(self, work: Coroutine[Any, Any, T], timeout_ms: int) -> T:
         """Awaits work that a cancellation ends at once. A timeout of 0 is none."""

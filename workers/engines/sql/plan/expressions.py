@@ -12,13 +12,12 @@ import operator
 import re
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import ROUND_HALF_UP, Context, Decimal
 from functools import partial
 from typing import Any, NamedTuple
 
-from msgspec import structs
+from msgspec import Struct, field, structs
 
 from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text, name_parts
@@ -57,8 +56,7 @@ PLAIN_LIST = re.compile(r"\['[^'\\,]*+'(?:, '[^'\\,]*+')*\]")  # an array parame
 PLAIN_CALL = {"funcname", "args", "funcformat", "location"}
 
 
-@dataclass(slots=True)
-class EvaluationInputs:
+class EvaluationInputs(Struct):
     """The inputs of a compiled expression."""
 
     constants: Sequence[str | None]
@@ -278,6 +276,9 @@ class Compiler:
         match array:
             case {"List": {"items": items}} | {"A_ArrayExpr": {"elements": items}} if len(items) <= PLANNED_KEYS_MAX:
                 values = [self.compile_as(one, kind, column) for one in items]
+                if len(values) == 1:
+                    only = values[0]
+                    return lambda frame: [only(frame)]
                 return lambda frame: [value(frame) for value in values]
             case {"TypeCast": {"arg": inner, "typeName": {"arrayBounds": [_], "names": names} as name}} if (
                 "typmods" not in name

@@ -170,6 +170,7 @@ class Window:
         bounds = (query.get(one, DEFAULT.node) for one in ("limitOffset", "limitCount"))
         self._bounds = [compiler.without_row().compile_as(one, "BIGINT") for one in bounds]
         self._is_limited = "limitOffset" in query or "limitCount" in query
+        self.is_constant = not (self._is_limited or self._has_positions)  # no value of a statement affects it
 
     def _compile_sort_key(self, order: Tree) -> tuple[Compute, Direction]:
         """A function for the column's position, and the direction."""

@@ -61,8 +61,6 @@ class IndexChoice:
         """The entries for all combinations of these values of the chosen columns. Raises UnsupportedByPlan."""
         if math.prod(map(len, values)) > most:
             raise UnsupportedByPlan
-        if len(values) == 1 and self.entry_of is not None and {*map(type, values[0])} == {int}:
-            return self.entry_of.keys_of_integers(values[0])
         texts = [[format_value(one) for one in some if one is not None] for some in values]
         if self.entry_of is None:
             return [*dict.fromkeys(filter(self.table.may_contain_key, texts[0]))]

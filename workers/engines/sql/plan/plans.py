@@ -36,6 +36,7 @@ class Plan:
     table: Table | None = None
     parts: dict[Hashable, Any] = field(default_factory=dict)
     query: tuple[Visible, Any] | None = None  # the part that a query last used, and the tables that it saw then
+    direct: tuple[Visible, Any] | None = None  # the same for the query of read/direct.py
 
 
 def _constant_paths(part: Any, path: Path = ()) -> Iterator[Path]:
@@ -58,17 +59,25 @@ class PlanCache:
         self, statement: Statement, parameters: Sequence[str | None], dialect: Dialect, now: datetime
     ) -> BoundPlan:
         """Raises SqlError."""
+        plan, frame = self.find(statement, parameters, dialect, now)
+        constants = self._constants_of(statement)
+        return BoundPlan(plan, dialect, frame, constants[0] if constants else ())
+
+    def find(
+        self, statement: Statement, parameters: Sequence[str | None], dialect: Dialect, now: datetime
+    ) -> tuple[Plan, EvaluationInputs]:
+        """The plan of the statement's shape, and its inputs. Raises SqlError."""
         if "\0" in "".join(filter(None, parameters)):
             raise SqlError(*HAS_NUL)
         if (constants := self._constants_of(statement)) is None:
-            return BoundPlan(Plan(), dialect, EvaluationInputs((), parameters, now))
+            return Plan(), EvaluationInputs((), parameters, now)
         leaves, shape, texts = constants
         if (plan := self._plans.get(key := (shape, dialect))) is None:
             self._weight += max(WEIGHT_MIN, len(leaves) + len(statement.parameterized_text) // 32)
             if self._weight > CACHE_WEIGHT_MAX:
                 self._paths, self._plans, self._weight = {}, {}, 0
             plan = self._plans[key] = Plan()
-        return BoundPlan(plan, dialect, EvaluationInputs(texts, parameters, now), leaves)
+        return plan, EvaluationInputs(texts, parameters, now)
 
     def _find_constants(self, statement: Statement) -> tuple[list[Tree], Hashable, list[str | None]] | None:
         """The nodes of the constants and parameters, the statement's shape, and the constants' texts."""

@@ -27,7 +27,7 @@ from workers.engines.sql.plan.conditions import (
 )
 from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, Compiler, EvaluationInputs, compile_and_or
 from workers.engines.sql.plan.index_choice import IndexChoice
-from workers.engines.sql.schema.table import Direction, Index
+from workers.engines.sql.schema.table import INTEGERS, Direction, Index
 from workers.engines.sql.values.ordered_keys import (
     VALUE,
     KeyRange,
@@ -97,9 +97,15 @@ class IndexSearch(FilteredSearch):
         self._alternatives, served = fixed.select(choice.places)
         super().__init__(clause, served)
         self.index, self.entry_of, self.names_rows = choice.index, choice.entry_of, choice.names_rows
+        is_one_list = self.index is not None and len(self._alternatives) == len(choice.places) == 1
+        self._has_integer_keys = is_one_list and self.table.columns[choice.places[0]].type in INTEGERS
 
     def index_entry_keys(self, frame: EvaluationInputs) -> list[str]:
         """The keys of the index's entries, which for a primary key are those of the rows."""
+        if self._has_integer_keys and self.entry_of is not None:
+            integers = self._alternatives[0][0](frame)
+            if len(integers) <= PLANNED_KEYS_MAX and None not in integers:
+                return self.entry_of.keys_of_integers(integers)
         keys = list[str]()
         for values in self._alternatives:
             keys += self._choice.keys([compute(frame) for compute in values], PLANNED_KEYS_MAX - len(keys))

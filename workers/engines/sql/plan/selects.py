@@ -101,6 +101,7 @@ class PlannedSelect:
         query = self.grouping.query if self.grouping else query
         self._output = OutputList(query["targetList"], self._compiler)
         self._window = Window(query, self._compiler)
+        self.has_constant_window = self._window.is_constant
         self.schema: pa.Schema | None = None  # the result columns that duckdb describes
         self.shows_stored_texts = self._output.shows_stored_texts and not (self._is_extreme or self.grouping)
 

@@ -19,7 +19,7 @@ from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.plan.expressions import EvaluationInputs
-from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
+from workers.engines.sql.plan.searches import IndexSearch, Order, RangeSearch, Search
 from workers.engines.sql.plan.selects import PlannedSelect
 from workers.engines.sql.read.pages import covered_span
 from workers.engines.sql.schema.table import Command
@@ -47,7 +47,7 @@ class DirectQuery:
 
     def __init__(self, selection: PlannedSelect) -> None:
         self._selection, self._table = selection, selection.tables[0]
-        self._is_possible = len(selection.tables) == 1 and self._table.is_owned
+        self._first_search: tuple[Search, Order, slice] | None = None
         self._runs_to_skip = 0
         self._guess: Guess | None = None  # the last one that was exact
         self._is_steady = False  # it equals the one before it
@@ -57,11 +57,11 @@ class DirectQuery:
 
     async def run(self, client: KeyClient, fences: SchemaFenceCache, frame: EvaluationInputs) -> pa.Table | None:
         """Returns None if the query needs selections.py. Raises SqlError."""
-        if not self._is_possible:
-            return None
         selection = self._selection
         try:
-            search, order, shown = selection.first_search(frame)
+            search, order, shown = self._first_search or selection.first_search(frame)
+            if selection.has_constant_window:
+                self._first_search = search, order, shown
             if isinstance(search, IndexSearch):
                 rows = await self._read_by_keys(client, search.index_entry_keys(frame)) if search.names_rows else None
             else:
@@ -82,11 +82,11 @@ class DirectQuery:
     async def _read_by_keys(self, client: KeyClient, keys: list[str]) -> list[StoredRow] | None:
         paths = self._fields
         if len(keys) == 1:
-            replies = await client.call([(b"HMGET", keys[0].encode(), *paths)])
-        elif 0 < len(keys) <= ROWS_MAX:
-            replies, _ = await _read_atomically(client, [(b"HMGET", key.encode(), *paths) for key in keys])
-        else:
+            (row,) = await client.call([(b"HMGET", keys[0].encode(), *paths)])
+            return [row] if row and row.count(None) < len(row) else []
+        if not 0 < len(keys) <= ROWS_MAX:
             return None
+        replies, _ = await _read_atomically(client, [(b"HMGET", key.encode(), *paths) for key in keys])
         return [row for row in replies if row and row.count(None) < len(row)]
 
     async def _read_range(
@@ -141,6 +141,11 @@ class DirectQuery:
         if None in replies or [None] * len(paths) in rows or sum(counts) != len(members):
             return None
         return rows if search.layout.are_members_of(members, rows) else None
+
+
+def is_direct(selection: PlannedSelect) -> bool:
+    """Whether a DirectQuery may answer it."""
+    return len(selection.tables) == 1 and selection.tables[0].is_owned
 
 
 @cached_on_argument

@@ -23,7 +23,7 @@ from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.session_locks import UNREACHABLE
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.duckdb_text import split_explain
-from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
+from workers.engines.sql.parse.locking import LockMode, has_locking_clause, split_locking_clauses
 from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.plan.aggregates import GROUPING_CLAUSES
 from workers.engines.sql.plan.by_index import Row
@@ -43,7 +43,7 @@ from workers.engines.sql.plan.statements import (
     plan_query,
     plan_scans,
 )
-from workers.engines.sql.read.direct import direct_query
+from workers.engines.sql.read.direct import direct_query, is_direct
 from workers.engines.sql.read.locking_reads import RowLocker, Views, skipping_strength
 from workers.engines.sql.read.selections import PlanReader
 from workers.engines.sql.run.execute import QUERIES_MAX, Hold, Query, QueryInputs, QueryRows
@@ -121,6 +121,30 @@ class Queries:
         with self._state.sequences.dry_run():
             return await self._run_query(query, query.describe)
 
+    async def select_directly(self, statement: postgres.Statement, parameters: Sequence[str | None]) -> pa.Table | None:
+        """The first attempt at a query whose shape has a plan. Returns None unless one atomic read gives its rows."""
+        state = self._state
+        transaction = state.transaction
+        names = queried_tables(statement)[1]
+        if not names or transaction.is_isolated or transaction.has_written or not state.uses_indexes:
+            return None
+        plan, frame = state.node.plans.find(statement, parameters, state.dialect, state.now)
+        if plan.direct is None:
+            return None
+        planned_for, query = plan.direct
+        asked = state.user, names, state.block.transaction_id
+        try:
+            with self._limit_selection():
+                if (visible := await state.node.visible_tables(*asked)) is not planned_for:
+                    if visible != planned_for:
+                        return None
+                    plan.direct = visible, query
+                result = await query.run(self._keys, state.node.fences, frame)
+        except (UnsupportedByPlan, RowsChanged):
+            return None
+        # A block may have claimed the table, and stored uncommitted rows.
+        return result if await state.node.visible_tables(*asked) == visible else None
+
     async def select_compiled(
         self, statement: postgres.Statement, parameters: Sequence[str | None], locker: RowLocker | None = None
     ) -> pa.Table | Setbacks:
@@ -134,18 +158,14 @@ class Queries:
         if state.explanation and state.explanation.needs_duckdb:
             return Setbacks("the options of EXPLAIN ask for its plan")
         bound = state.bind_plan(statement, parameters)
-        frame, result = bound.frame, None
         try:
             with self._limit_selection():
                 visible, known = await state.visible_tables(names), bound.plan.query
                 plan = known[1] if known and known[0] is visible else await self._compile(statement, bound, visible)
-                assert plan.selection is not None
-                if not (locker or state.transaction.is_isolated or state.transaction.has_written or state.explanation):
-                    result = await direct_query(plan.selection).run(self._keys, state.node.fences, frame)
-            if result is None:
-                reader = state.plan_reader(frame)
-                result = await self._read_selection(statement, plan.selection, reader, locker)
-                state.note_plan(plan, reader.searches)
+            assert plan.selection is not None
+            reader = state.plan_reader(bound.frame)
+            result = await self._read_selection(statement, plan.selection, reader, locker)
+            state.note_plan(plan, reader.searches)
         except (UnsupportedByPlan, RowsChanged) as error:
             return NO_SETBACKS.after(error, was_compiled=True)
         # A block may have claimed a table, and stored uncommitted rows.
@@ -203,6 +223,8 @@ class Queries:
                 visible, statement.text_between_tokens(0, end), bound.frame.parameters
             )
         bound.plan.query = visible, plan
+        if is_direct(selection) and not (visible.blocks or has_locking_clause(statement)):
+            bound.plan.direct = visible, direct_query(selection)
         return plan
 
     async def run_read_statement(

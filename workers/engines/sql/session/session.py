@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
 import pyarrow as pa
-from msgspec import msgpack
+from msgspec import msgpack, structs
 
 from nodedb_node.native.clients import PAUSE_ALL, PAUSE_NONE, PAUSE_WRITES
 from workers.engines.sql.ddl.index_check import RESULT
@@ -76,8 +75,13 @@ class Session(SessionState):
 
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
         """Runs one statement, with values for $1, $2 and so on. Raises SqlError."""
-        steps = len(self.transaction.steps)
         statement = postgres.parse(text)
+        self.cancelled = False
+        rows = await self._queries.select_directly(statement, parameters) if statement.kind == "SelectStmt" else None
+        if rows is not None:
+            self.node.statement_counts[Way.COMPILED] += 1
+            return StatementResult(f"SELECT {rows.num_rows}", rows)
+        steps = len(self.transaction.steps)
         self.way = Way.COMPILED
         answer = await self._run_as_statement(partial(self._dispatch_with_cut_names, statement, parameters))
         if statement.verb in COUNTED:
@@ -101,7 +105,6 @@ class Session(SessionState):
             raise SqlError(*STATEMENT_TIMEOUT) from None
 
     async def _run_as_statement(self, work: Callable[[], Awaitable[T]]) -> T:
-        self.cancelled = False
         self.transaction.outlasts_statement |= self.mode is CommitMode.DEFERRED or (
             self.mode is CommitMode.READ_ONLY and self.transaction.is_isolated
         )
@@ -131,7 +134,9 @@ class Session(SessionState):
         text, notice = postgres.with_names_cut(statement.text)
         found = await self._dispatch_statement(postgres.parse(text), parameters)
         is_told = notice and (self.dialect.postgres or statement.verb in DEFINING)
-        return replace(found, notice="; ".join(filter(None, [notice, found.notice]))) if is_told else found
+        if not is_told:
+            return found
+        return structs.replace(found, notice="; ".join(filter(None, [notice, found.notice])))
 
     async def _dispatch_statement(
         self, statement: postgres.Statement, parameters: Sequence[str | None], is_locked: bool = False
@@ -256,6 +261,7 @@ class Session(SessionState):
     async def insert_copy_batch(self, table: str, columns: list[str], rows: list[Texts]) -> None:
         """Inserts a batch of COPY. Raises SqlError."""
         values = [list(one) for one in zip(*rows, strict=True)]
+        self.cancelled = False
         await self._run_as_statement(partial(self._large_writes.insert_copy_batch, table, columns, values))
 
     async def _with_row_locks(self, statement: postgres.Statement, parameters: Sequence[str | None]) -> StatementResult:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 import pyarrow as pa
-from msgspec import structs
+from msgspec import Struct, structs
 
 from nodedb_node.membership import levels
 from workers.engines.sql.ddl.batches import BatchRunner
@@ -64,8 +63,7 @@ REFUSALS = {
 }
 
 
-@dataclass(slots=True)
-class StatementResult:
+class StatementResult(Struct):
     """A statement's result."""
 
     tag: str  # "SELECT 3", "CREATE TABLE", "SET" …

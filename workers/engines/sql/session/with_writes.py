@@ -7,8 +7,9 @@ Queries run without the statement's steps. A write needs them for its constraint
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from functools import partial
+
+from msgspec import structs
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, walk_nodes
@@ -61,7 +62,7 @@ class WithWrites:
         except SqlError:
             self._state.transaction.roll_back_to_step(self._first_step)
             raise
-        return replace(found, warning=warning)
+        return structs.replace(found, warning=warning)
 
     async def _write(self, statement: Statement) -> StatementResult:
         written = {
