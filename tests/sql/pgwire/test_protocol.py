@@ -209,3 +209,12 @@ def test_portals_end_with_their_transaction() -> None:
         talk.say(query(end))
         assert code(talk.say(query("begin"), execute(1, "p"), SYNC)) == "34000"
         talk.say(query("rollback"))
+
+
+def test_each_bind_of_a_statement_can_have_other_formats() -> None:
+    talk = Talk().come()
+    talk.say(parse("SELECT n FROM t WHERE n = $1", "one", [23]), SYNC)
+    for value, binary in ((b"1234", 0), (b"1234", 1), (None, 1), (b"1234", 0)):
+        talk.say(bind(value, name="one", binary=binary), execute(), SYNC)
+    values = [one.parameters for one in talk.asked if isinstance(one, RunStatement)]
+    assert values == [["1234"], [str(int.from_bytes(b"1234"))], [None], ["1234"]]

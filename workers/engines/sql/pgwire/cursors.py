@@ -5,9 +5,8 @@ Invariant: a cursor ends with its transaction, unless it was declared WITH HOLD.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 import pyarrow as pa
+from msgspec import Struct
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.around_queries import parse_fetch
@@ -16,8 +15,7 @@ from workers.engines.sql.parse.postgres import Statement
 CURSORS_MAX = 100
 
 
-@dataclass
-class Portal:
+class Portal(Struct):
     """A statement's result, and how much of it the client has fetched."""
 
     tag: str

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Generator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 import pyarrow as pa
+from msgspec import Struct
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
@@ -64,7 +66,7 @@ from workers.engines.sql.session.session import DEFINING, READS
 from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
-from workers.engines.sql.values.parameters import may_need_conversion, parameter_to_text
+from workers.engines.sql.values.parameters import may_need_conversion, parameter_reader, read_parameters
 from workers.engines.sql.values.types import TEXT, duckdb_cast_type, oid_for_arrow_type
 
 T = TypeVar("T")
@@ -91,6 +93,15 @@ class ConnectionSecurity:
     demands_tls: bool = False
 
 
+class Binding(Struct):
+    """What all Bind messages for a statement share, as long as they give its parameters in the same formats."""
+
+    forms: bytes  # as in the message
+    text: str  # with casts
+    readers: list[Callable[[bytes], str]]  # give the parameters' texts
+    returns_rows: bool
+
+
 @dataclass
 class Statement:
     """A prepared statement with the type ids of its parameters, where 0 means unknown."""
@@ -98,18 +109,16 @@ class Statement:
     text: str
     oids: list[int]
     schema: pa.Schema | None = None  # the result columns that Describe reported
-    # The cached text with casts, and the parameter types that it is for.
-    typed_text: tuple[list[int], str] | None = None
+    binding: Binding | None = None  # for the present types
 
 
-@dataclass
-class BoundStatement:
+class BoundStatement(Struct):
     """A statement with its parameters' values."""
 
     statement: Statement
     text: str
     values: list[str | None]
-    formats: list[int] = field(default_factory=list)
+    formats: Sequence[int] = ()
     portal: Portal | None = None  # the result, once the statement has run
 
     def check_result_columns(self, result: pa.Table) -> None:
@@ -390,8 +399,8 @@ class Protocol:
         for statement in statements:
             portal = yield from self._run_statement(statement, ())
             if portal.table is not None:
-                self._send_description(portal.table.schema, [False] * portal.table.num_columns)
-            yield from self._send_rows(portal, [False], 0)
+                self._send_description(portal.table.schema, ())
+            yield from self._send_rows(portal, (), 0)
 
     def _handle_parse_message(self, reader: wire.MessageReader) -> None:
         self._prepare_statement(reader.read_string(), _check_length(reader.read_string()), reader.read_numbers("I"))
@@ -416,30 +425,25 @@ class Protocol:
         return self._statements[name]
 
     def _handle_bind_message(
-        self, name: str, statement_name: str, forms: list[int], given: list[bytes | None], formats: list[int]
+        self, name: str, statement_name: str, forms: bytes, given: list[bytes | None], formats: Sequence[int]
     ) -> Talk[None]:
         statement = self._find_statement(statement_name)
         self._note_query(statement.text)
         if len(given) != len(statement.oids):
             raise SqlError("08P01", f"received {len(given)} parameters, but the statement has {len(statement.oids)}")
-        if len(forms) > 1 and len(forms) != len(given):
-            raise SqlError("08P01", f"received {len(forms)} formats for {len(given)} parameters")
-        forms = forms * len(given) if len(forms) == 1 else forms or [0] * len(given)
         if len(self._bound) >= PORTALS_MAX:
             raise SqlError("53400", f"{PORTALS_MAX} portals are open: close some")
         if 0 in statement.oids and any(
             not oid and value and may_need_conversion(value) for oid, value in zip(statement.oids, given, strict=True)
         ):
             yield from self._infer_parameter_types(statement)
-        values = [
-            None if value is None else parameter_to_text(oid, bool(form), value)
-            for oid, form, value in zip(statement.oids, forms, given, strict=True)
-        ]
-        if statement.typed_text is None or statement.typed_text[0] != statement.oids:
-            statement.typed_text = statement.oids, _cast_parameters(statement, "${}")
-        bound = self._bound[name] = BoundStatement(statement, statement.typed_text[1], values, formats)
+        if statement.binding is None or statement.binding.forms != forms:
+            statement.binding = _plan_binding(statement, forms)
+        binding = statement.binding
+        bound = BoundStatement(statement, binding.text, read_parameters(binding.readers, given), formats)
+        self._bound[name] = bound
         self.written.append(wire.BOUND)
-        if not name and self._buffer.startswith(wire.USUAL_ENDING) and bound.text and _returns_rows(bound.text):
+        if not name and binding.returns_rows and self._buffer.startswith(wire.USUAL_ENDING):
             del self._buffer[: len(wire.DESCRIBE_AND_EXECUTE)]
             self._alone = True
             portal = yield from self._run_bound_statement_once(bound)
@@ -457,7 +461,7 @@ class Protocol:
             if schema is None:
                 self.written.append(wire.NO_ROWS)
             else:
-                self._send_description(schema, [False] * len(schema))
+                self._send_description(schema, ())
             return
         bound = self._find_portal(name)
         if not bound.text:
@@ -468,21 +472,22 @@ class Protocol:
             return
         if not self._buffer.startswith(b"E") and bound.portal is None and first_word(bound.text) in WRITING:
             schema = yield Describe(_cast_parameters(bound.statement, "NULL"))  # only Execute may write
-            self._send_description(schema, _binary_format_flags(bound.formats, len(schema)))
+            self._send_description(schema, bound.formats)
             return
         self._alone = self._buffer.startswith(b"E") and self._buffer.startswith(
             b"S", 1 + int.from_bytes(self._buffer[1:5])
         )
         self._describe_portal((yield from self._run_bound_statement_once(bound)), bound.formats)
 
-    def _describe_portal(self, portal: Portal, formats: list[int]) -> None:
+    def _describe_portal(self, portal: Portal, formats: Sequence[int]) -> None:
         assert portal.table is not None, "a statement that gives rows gave none"
-        self._send_description(portal.table.schema, _binary_format_flags(formats, portal.table.num_columns))
+        self._send_description(portal.table.schema, formats)
 
     def _infer_parameter_types(self, statement: Statement) -> Talk[None]:
         if not all(statement.oids):
             found = yield InferTypes(statement.text, len(statement.oids))
             statement.oids = [own or other for own, other in zip(statement.oids, found, strict=True)]
+            statement.binding = None
 
     def _result_schema(self, statement: Statement) -> Talk[pa.Schema | None]:
         if not _returns_rows(statement.text):
@@ -523,16 +528,16 @@ class Protocol:
 
     # ---- answers ----
 
-    def _send_description(self, schema: pa.Schema, forms: list[bool]) -> None:
+    def _send_description(self, schema: pa.Schema, formats: Sequence[int]) -> None:
         """Sends a cached RowDescription. A plan's results share one schema object, which keeps its `id` while it is
         held here."""
-        if (key := (id(schema), *forms)) not in self._descriptions:
+        if (key := (id(schema), *formats)) not in self._descriptions:
             if len(self._descriptions) >= DESCRIPTIONS_MAX:
                 self._descriptions.clear()
-            self._descriptions[key] = schema, wire.row_description(schema, forms)
+            self._descriptions[key] = schema, wire.row_description(schema, _binary_format_flags(formats, len(schema)))
         self.written.append(self._descriptions[key][1])
 
-    def _send_rows(self, portal: Portal, formats: list[int] | list[bool], most: int) -> Talk[None]:
+    def _send_rows(self, portal: Portal, formats: Sequence[int], most: int) -> Talk[None]:
         """Sends up to `most` further rows, or all rows if it is 0."""
         if portal.table is None:
             self.written.append(wire.command_complete(portal.tag))
@@ -659,21 +664,18 @@ class Protocol:
         encode_rows: EncodeRows | None = None,
     ) -> Talk[Portal]:
         settings, first = self.settings, first_word(text)
-
-        def check_result(result: pa.Table) -> None:
-            settings.check_output_formats(result)
-            if bound is not None:
-                bound.check_result_columns(result)
-
         settings.mark_query_started()
         mode, isolation = CommitMode.READ_ONLY, settings.isolation
         if _needs_commit(text):
             mode = self._next_commit_mode()
-        self._deferring |= isolation is not Isolation.READ_COMMITTED and first not in CHANGING
-        self._deferring |= first == "lock"  # a failed LOCK may hold some locks
+        # A failed LOCK may hold some locks.
+        if first == "lock" or (isolation is not Isolation.READ_COMMITTED and first not in CHANGING):
+            self._deferring = True
+        check_result = partial(self._check_result, bound)
         answer = yield RunStatement(text, values, settings.timeout_ms, mode, isolation, check_result, encode_rows)
-        self._writes += answer.deferred
-        self._deferring |= answer.deferred > 0
+        if answer.deferred:
+            self._writes += answer.deferred
+            self._deferring |= answer.deferred > 0
         if answer.notice and settings.get("client_min_messages") not in ("warning", "error"):
             self.written.append(wire.notice(answer.notice))
         if answer.warning:
@@ -681,6 +683,11 @@ class Protocol:
         if answer.table is not None:
             settings.check_output_formats(answer.table)
         return Portal(answer.tag, answer.table)
+
+    def _check_result(self, bound: BoundStatement | None, result: pa.Table) -> None:
+        self.settings.check_output_formats(result)
+        if bound is not None:
+            bound.check_result_columns(result)
 
     def _next_commit_mode(self) -> CommitMode:
         """Returns the commit mode for the next write."""
@@ -821,13 +828,23 @@ def _column_type_oids(schema: pa.Schema) -> list[int]:
     return [*map(oid_for_arrow_type, schema.types)]
 
 
-def _binary_format_flags(formats: list[int] | list[bool], count: int) -> list[bool]:
+def _binary_format_flags(formats: Sequence[int], count: int) -> list[bool]:
     """Returns whether each column is binary. A single format applies to all columns, and the default is text."""
     if len(formats) <= 1:
         return [any(formats)] * count
     if len(formats) != count:
         raise SqlError("08P01", f"received {len(formats)} formats for {count} columns")
     return [bool(form) for form in formats]
+
+
+def _plan_binding(statement: Statement, forms: bytes) -> Binding:
+    count = len(statement.oids)
+    codes = wire.format_codes(forms)
+    if len(codes) > 1 and len(codes) != count:
+        raise SqlError("08P01", f"received {len(codes)} formats for {count} parameters")
+    text = _cast_parameters(statement, "${}")
+    readers = [*map(parameter_reader, statement.oids, _binary_format_flags(codes, count))]
+    return Binding(forms, text, readers, bool(text) and _returns_rows(text))
 
 
 def _cast_parameters(statement: Statement, value: str) -> str:

@@ -22,6 +22,7 @@ HEAD, COUNT, SIZE = struct.Struct(">ci"), struct.Struct(">H"), struct.Struct(">i
 UNNAMED_PORTAL, ALL_OF_UNNAMED = b"P\0", bytes(5)  # the bodies of Describe and Execute that drivers usually send
 DESCRIBE_AND_EXECUTE = b"D\0\0\0\6" + UNNAMED_PORTAL + b"E\0\0\0\x09" + ALL_OF_UNNAMED
 USUAL_ENDING = DESCRIBE_AND_EXECUTE + b"S"  # what most drivers send after Bind
+ALL_AS_TEXT = b"\0\0", b"\0\1\0\0"  # the usual formats of a result: none, or one for all columns
 TRUNCATED, NOT_UTF8 = ("08P01", "a message is truncated"), ("22021", "a string is not valid UTF-8")
 ERROR_FIELDS = {
     "detail": "D", "hint": "H", "schema": "s", "table": "t", "column": "c", "constraint": "n", "routine": "R",
@@ -113,21 +114,30 @@ class MessageReader:
         return [*struct.unpack(layout, self.read_bytes(struct.calcsize(layout)))]
 
 
-def parse_bind(body: bytes) -> tuple[str, str, list[int], list[bytes | None], list[int]]:
-    """The names of the portal and the statement, the parameters' formats and values, and the result's formats. Raises
-    SqlError."""
+def format_codes(data: bytes) -> Sequence[int]:
+    """Reads a count, and so many formats. Raises struct.error."""
+    return struct.unpack_from(f">{COUNT.unpack_from(data)[0]}h", data, 2)
+
+
+def parse_bind(body: bytes) -> tuple[str, str, bytes, list[bytes | None], Sequence[int]]:
+    """The names of the portal and the statement, the parameters' formats for `format_codes`, their values, and the
+    result's formats. Raises SqlError."""
     try:
-        portal, statement = body.split(b"\0", 2)[:2]
-        at = len(portal) + len(statement) + 2
-        *forms, count = struct.unpack_from(f">{COUNT.unpack_from(body, at)[0]}hH", body, at + 2)
+        portal, statement, rest = body.split(b"\0", 2)
+        forms_end = 2 + 2 * COUNT.unpack_from(rest)[0]
         values: list[bytes | None] = []
-        at += 4 + 2 * len(forms)
-        for _ in range(count):
-            (size,) = SIZE.unpack_from(body, at)
-            at += 4 + max(size, 0)
-            values.append(None if size < 0 else body[at - size : at])
-        formats = struct.unpack_from(f">{COUNT.unpack_from(body, at)[0]}h", body, at + 2)
-        return portal.decode(), statement.decode(), forms, values, [*formats]
+        at = forms_end + 2
+        for _ in range(COUNT.unpack_from(rest, forms_end)[0]):
+            (size,) = SIZE.unpack_from(rest, at)
+            at += 4
+            if size < 0:
+                values.append(None)
+            else:
+                values.append(rest[at : at + size])
+                at += size
+        ending = rest[at:]
+        formats = () if ending in ALL_AS_TEXT else format_codes(ending)
+        return portal.decode(), statement.decode(), rest[:forms_end], values, formats
     except UnicodeDecodeError:
         raise SqlError(*NOT_UTF8) from None
     except (ValueError, struct.error):

@@ -31,6 +31,7 @@ _UNQUOTED = r'(?:[^\s{},"\\]|\\.)'
 ARRAY_ITEM = re.compile(rf'\s*+(?:"((?:[^"\\]|\\.)*+)"|((?:\s*+{_UNQUOTED})++))\s*+,', re.ASCII | re.DOTALL)
 PLAIN_INTEGERS = re.compile(r"\{-?[0-9]++(?:,-?[0-9]++)*+\}")
 ESCAPED = re.compile(r"\\(.)", re.DOTALL)
+Reader = Callable[[bytes], str]
 
 
 def may_need_conversion(data: bytes) -> bool:
@@ -38,24 +39,40 @@ def may_need_conversion(data: bytes) -> bool:
     return is_array_literal(data[:64].decode("latin-1")) or bool(ZONED_DATE.fullmatch(data))
 
 
-def parameter_to_text(oid: int, binary: bool, data: bytes) -> str:
-    """Converts a parameter's value to text. Raises SqlError."""
+def read_parameters(readers: Sequence[Reader], values: Sequence[bytes | None]) -> list[str | None]:
+    """Converts the values of parameters to texts, each with its `parameter_reader`. Raises SqlError."""
     try:
-        if oid in types.BY_ARRAY:
-            element = types.BY_ARRAY[oid].oid
-            if element == types.BPCHAR.oid:  # it is compared with columns, which are kept without their padding
-                texts = parse_array(binary_to_text(oid, data) if binary else data.decode())
-                return _format_list([text and text.rstrip(" ") for text in texts], element)
-            return (
-                _format_list(_decode_binary_array(data), element) if binary else array_to_list(data.decode(), element)
-            )
-        if oid in DATES and binary and data in INFINITIES:
-            return INFINITIES[data]
-        if oid in DATES and not binary and (date_ := ZONED_DATE.fullmatch(data)):
-            return date_.expand(rb"\1 00:00:00\2").decode()
-        return _binary_decoder(oid)(data) if binary else data.decode()
+        return [None if value is None else read(value) for read, value in zip(readers, values, strict=True)]
     except (ValueError, struct.error, OverflowError, IndexError) as error:
         raise SqlError("22P03", f"invalid value for the type of a parameter: {error}") from None
+
+
+def parameter_to_text(oid: int, binary: bool, data: bytes) -> str:
+    """Converts one value to text. Raises SqlError."""
+    return read_parameters([parameter_reader(oid, binary)], [data])[0] or ""
+
+
+@functools.lru_cache(256)
+def parameter_reader(oid: int, binary: bool) -> Reader:
+    if oid in types.BY_ARRAY:
+        return functools.partial(_read_array, oid, binary)
+    if oid in DATES:
+        decode = _binary_decoder(oid)
+        return (lambda data: INFINITIES.get(data) or decode(data)) if binary else _read_date
+    return _binary_decoder(oid) if binary else bytes.decode
+
+
+def _read_array(oid: int, binary: bool, data: bytes) -> str:
+    element = types.BY_ARRAY[oid].oid
+    if element == types.BPCHAR.oid:  # it is compared with columns, which are kept without their padding
+        texts = parse_array(binary_to_text(oid, data) if binary else data.decode())
+        return _format_list([text and text.rstrip(" ") for text in texts], element)
+    return _format_list(_decode_binary_array(data), element) if binary else array_to_list(data.decode(), element)
+
+
+def _read_date(data: bytes) -> str:
+    zoned = ZONED_DATE.fullmatch(data)
+    return (zoned.expand(rb"\1 00:00:00\2") if zoned else data).decode()
 
 
 def binary_to_text(oid: int, data: bytes) -> str:
@@ -80,13 +97,17 @@ def _decode_jsonb(data: bytes) -> str:
     return data[1:].decode()
 
 
-@functools.lru_cache(64)
-def _binary_decoder(oid: int) -> Callable[[bytes], str]:
+def _refuse_binary(oid: int, _: bytes) -> str:
+    raise SqlError("0A000", f"parameters of type {oid} must be sent in text format")
+
+
+def _binary_decoder(oid: int) -> Reader:
     if oid in NUMBERS:
-        return lambda data: repr(struct.unpack(NUMBERS[oid], data)[0])
+        unpack = struct.Struct(NUMBERS[oid]).unpack
+        return lambda data: repr(unpack(data)[0])
     if oid in TEXTS:
         return bytes.decode
-    readers: dict[int, Callable[[bytes], str]] = {
+    readers: dict[int, Reader] = {
         types.BOOL.oid: lambda data: "true" if data[0] else "false",
         types.BYTEA.oid: lambda data: "\\x" + data.hex(),
         types.INET.oid: lambda data: decode_address(data).text,
@@ -99,9 +120,7 @@ def _binary_decoder(oid: int) -> Callable[[bytes], str]:
         types.INTERVAL.oid: lambda data: "{} microseconds {} days {} months".format(*struct.unpack(">qii", data)),
         types.NUMERIC.oid: _decode_numeric,
     }
-    if oid not in readers:
-        raise SqlError("0A000", f"parameters of type {oid} must be sent in text format")
-    return readers[oid]
+    return readers.get(oid) or functools.partial(_refuse_binary, oid)
 
 
 def _decode_micros(data: bytes) -> timedelta:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from decimal import Decimal
 from itertools import islice
 from typing import Any
@@ -35,16 +35,14 @@ OUT_OF_RANGE = "<"  # how Arrow begins its text for a date or a time that it can
 EMPTY = pa.scalar(b"", pa.binary())
 
 
-def data_row_messages(table: pa.Table, binary: Sequence[bool]) -> Iterator[bytes]:
-    """Yields batches of DataRow messages. `binary` gives each column's format."""
+def data_row_messages(table: pa.Table, binary: Sequence[bool]) -> Iterable[bytes]:
+    """Gives batches of DataRow messages. `binary` gives each column's format."""
     if isinstance(table, TextRows) and not any(binary):
-        yield few_rows.encode_data_rows(table.cells)
-        return
+        return [few_rows.encode_data_rows(table.cells)]
     if 0 < table.num_rows <= few_rows.ROWS_MAX and table.num_columns:
-        yield few_rows.data_row_messages(table, binary, encode_column)
-        return
-    for at in range(0, table.num_rows, ROWS):
-        yield from _encode_batch(table.slice(at, ROWS).combine_chunks(), binary)
+        return [few_rows.data_row_messages(table, binary, encode_column)]
+    batches = (table.slice(at, ROWS).combine_chunks() for at in range(0, table.num_rows, ROWS))
+    return (messages for batch in batches for messages in _encode_batch(batch, binary))
 
 
 def _encode_batch(table: pa.Table, binary: Sequence[bool]) -> Iterator[bytes]:
