@@ -20,6 +20,9 @@ SELECT setval('"Tickets"', 201)
 SELECT setval('"Tickets"', 200)
 SELECT nextval('"Tickets"')
 SELECT nextval('missing')
+SELECT nextval('down'); SELECT setval('down', -70); SELECT lastval()
+SELECT setval('down', -80, false); SELECT lastval()
+SELECT setval('"Tickets"', 200); SELECT lastval()
 ALTER SEQUENCE "Tickets" NO MAXVALUE RESTART 300
 BEGIN; ALTER SEQUENCE s_id_seq RESTART 77; ROLLBACK
 ALTER SEQUENCE s_id_seq INCREMENT 3

@@ -15,6 +15,14 @@ LIMITS = dict(zip(INTEGERS, (1 << 15, 1 << 31, 1 << 63), strict=True))
 SUFFIX = "_seq"
 
 
+class LastValues:
+    """What currval and lastval give in one session. Sequences are named by their identities."""
+
+    def __init__(self) -> None:
+        self.by_sequence = dict[str, int]()
+        self.last_drawn = ""  # the sequence of the latest nextval
+
+
 class ColumnSequence:
     """A column's sequence, with all its options. Methods raise SqlError."""
 

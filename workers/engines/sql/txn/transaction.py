@@ -39,7 +39,7 @@ from workers.engines.sql.plan.statements import TableRead
 from workers.engines.sql.run.execute import UncommittedRows
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.schema.owned_keys import fences_prefix, index_prefix
-from workers.engines.sql.schema.sequences import ColumnSequence
+from workers.engines.sql.schema.sequences import ColumnSequence, LastValues
 from workers.engines.sql.schema.table import Command, ForeignKey, Table
 from workers.engines.sql.txn.dependencies import Dependencies
 from workers.engines.sql.txn.fences import Newest
@@ -175,7 +175,7 @@ class Transaction:
         self.keys, self._locks, self._newest = KeyClient(connections), locks, newest
         self.isolation = Isolation.READ_COMMITTED
         self.is_one_statement = False  # the commit follows at once, so no constraint needs to be deferred
-        self.last_values: dict[str, int] = {}  # for currval, by the sequence's identity; "" is for lastval
+        self.last_values = LastValues()
         self.at_end: Callable[[], None] | None = None  # is called once, when the current transaction ends
         # Must be set before a step defers a reference.
         self.check_references: Callable[[StatementStep, list[ForeignKeyChange]], Awaitable[None]]
@@ -518,7 +518,8 @@ class Transaction:
         values = sequence.values(
             step.sequences[key] if step else await self.keys.increment_counter(key.encode(), amount), count
         )
-        self.last_values[sequence.identity] = self.last_values[""] = values[-1]
+        self.last_values.by_sequence[sequence.identity] = values[-1]
+        self.last_values.last_drawn = sequence.identity
         return values
 
     async def sequence_counter(self, sequence: ColumnSequence) -> int:
@@ -537,7 +538,7 @@ class Transaction:
             else:
                 await self.keys.commit_without_watch(commands)
         if is_used:
-            self.last_values[sequence.identity] = value
+            self.last_values.by_sequence[sequence.identity] = value
 
     def uncommitted_rows(self, table: Table) -> dict[str, Texts | None]:
         """The rows that were written to a table. Raises SqlError if its keys were written through another one."""

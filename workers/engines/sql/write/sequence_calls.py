@@ -61,9 +61,9 @@ class SequenceFunctions:
             case ["pg_get_serial_sequence", table, column]:
                 return [await self._column_sequence_name(relation_name(table), column)] * count
             case ["currval", name]:
-                last = last_values.get((await self._find_sequence(name)).identity)
+                last = last_values.by_sequence.get((await self._find_sequence(name)).identity)
             case ["lastval"]:
-                last = last_values.get("")
+                last = last_values.by_sequence.get(last_values.last_drawn)
             case _:
                 raise SqlError("42883", f"{words[0][:64]} does not take these arguments")
         if last is None:
