@@ -49,6 +49,9 @@ ASKED = {
     "SELECT pg_catalog.array_to_string(ARRAY(SELECT 'a' FROM pg_catalog.generate_series(0, 1) s), ',')": [("a,a",)],
     # drivers
     "SELECT t.oid, typarray FROM pg_type t WHERE t.oid = to_regtype('int4')": [(23, 1007)],
+    """SELECT to_regtype('other.int4'), to_regclass('other.users') AS a, to_regclass('"public"."users"')""": [
+        (None, None, "users")
+    ],
     "SELECT typelem::regtype::text FROM pg_type WHERE oid = ANY('{1009}'::oid[])": [("text",)],
     "SELECT pg_catalog.pg_class.relname FROM pg_catalog.pg_class WHERE pg_catalog.pg_class.oid = 'users'::regclass": [
         ("users",)

@@ -236,7 +236,9 @@ info.role_table_grants AS SELECT * FROM info.table_privileges
 """
 
 MACROS = """
-last_name(x) AS lower(replace(trim(regexp_extract(x::VARCHAR, '("[^"]*")+$|[^."]+$'), '"'), '""', '"'));
+last_name(x) AS CASE WHEN lower(trim(regexp_extract(x::VARCHAR, '("[^"]*"|[^."]+)[.](("[^"]*")+|[^."]+)$', 1), '" '))
+  IN ('', 'public', 'pg_catalog', 'information_schema')
+  THEN lower(replace(trim(regexp_extract(x::VARCHAR, '("[^"]*")+$|[^."]+$'), '"'), '""', '"')) END;
 action_name(x) AS CASE x WHEN 'r' THEN 'RESTRICT' WHEN 'c' THEN 'CASCADE' WHEN 'n' THEN 'SET NULL' WHEN 'd' THEN
   'SET DEFAULT' ELSE 'NO ACTION' END;
 version() AS 'PostgreSQL 15.0 (nodedb-node)';
