@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.placeholders import Placeholder
 from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import (
     Node,
@@ -33,7 +34,7 @@ from workers.engines.sql.rewrite.functions import (
 )
 from workers.engines.sql.rewrite.json_semantics import ISO_TIME, JsonBuilder, json_operation_node, to_json
 from workers.engines.sql.rewrite.literals import ABBREVIATED, BEFORE_CHRIST, ERA_AFTER_DATE, MISREAD
-from workers.engines.sql.rewrite.sql_type import DOUBLE, JSON, JSONB, REAL, TEXT, Family
+from workers.engines.sql.rewrite.sql_type import DOUBLE, JSON, JSONB, REAL, TEXT, UNTYPED, Family
 from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
 
@@ -143,7 +144,10 @@ def _format(call: Call) -> Node:
 
 
 def _type_name(call: Call) -> Node:
-    known = type_named(call.kinds[0].base)
+    constant = call.arguments[0].get("literal")
+    if constant and call.kinds[0] == UNTYPED and not isinstance(constant["text"], Placeholder):
+        return string_node("unknown")
+    known = type_named(call.kinds[0].or_text.base)
     return string_node(known.title + "[]" * bool(call.kinds[0].dimensions)) if known else call.node
 
 
