@@ -267,6 +267,22 @@ def test_a_list_of_padded_values_finds_their_rows(servers: list[str]) -> None:
             client.execute("DROP TABLE codes")
 
 
+@pytest.mark.parametrize("oid", [0, 1014])
+def test_a_list_of_padded_values_keeps_its_spaces_where_it_is_only_shown(servers: list[str], oid: int) -> None:
+    shown = "x; unnest(x); (x)[1]; coalesce(x, NULL); array_to_string(x, '|'); to_json(x); * FROM unnest(x) AS u"
+    used = "x::text[]; (x)[1] || '.'; count(DISTINCT u) FROM unnest(x) AS u; 1 FROM unnest(x) AS u WHERE u = 'a'"
+    forms = [*listed(shown), *listed(used), "* FROM (SELECT x AS list) AS s", "DISTINCT unnest(x) = 'a' ORDER BY 1"]
+
+    def rows(client: psycopg.Connection[Any], form: str) -> list[bytes | None]:
+        text = "SELECT " + re.sub(r"\bx\b", "$1" if oid else "$1::bpchar[]", form)
+        result = client.pgconn.exec_params(text.encode(), [b'{"a  ","a ",b,NULL}'], [oid])
+        assert result.ntuples, result.get_error_message()
+        return [result.get_value(row, 0) for row in range(result.ntuples)]
+
+    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+        assert {form: rows(node, form) for form in forms} == {form: rows(real, form) for form in forms}
+
+
 def test_the_remainder_of_wide_numerics_is_exact(servers: list[str]) -> None:
     wide = "12345678901234567.89::numeric(38, 2)"
     values = f"{wide} % 0.007", f"mod({wide}, 0.007)", f"10.125 % ({wide} - 12345678901234565)", f"{wide} % 0.000"

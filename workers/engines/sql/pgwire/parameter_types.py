@@ -33,6 +33,8 @@ LIVE_SCHEMAS = {
     for name, columns in parse_table_listing(LIVE).items()
     if name.startswith("pg_")
 }
+# The results of these have the elements of an array with their padding.
+SHOWS_ELEMENTS = ("unnest", "array_to_string", "to_json", "to_jsonb", "array_to_json")
 
 
 def infer_types(text: str, count: int, tables: dict[str, pa.Schema]) -> list[int]:
@@ -64,6 +66,37 @@ def _oid(name: str, is_array: bool) -> int:
         return BPCHAR.array
     kind = found if (found := type_named(name)) and found.category != TEXT.category else TEXT
     return kind.array if is_array else kind.oid
+
+
+def only_shown_parameters(statement: Statement) -> set[int]:
+    """The numbers of the parameters that a query, taking them for arrays of bpchar, only passes to its result."""
+    shown = [*_shown_parameters(statement.tree)]
+    others = (use for use in find_nodes(statement.tree, "ParamRef") if not any(use is one for one in shown))
+    return {use.get("number", 0) for use in shown} - {use.get("number", 0) for use in others}
+
+
+def _shown_parameters(node: Tree) -> Iterator[Tree]:
+    parts = list[Tree]()
+    match node:
+        case {"ParamRef": use}:
+            yield use
+        case {"SelectStmt": {"targetList": targets} as query} if "distinctClause" not in query:
+            parts = [target["ResTarget"]["val"] for target in targets]
+            is_filtered = not query.keys().isdisjoint(("whereClause", "groupClause", "havingClause"))
+            if not is_filtered and all("ColumnRef" in part for part in parts):
+                parts = [item for item in query.get("fromClause", ()) if len(query["fromClause"]) == 1]
+        case {"RangeSubselect": {"subquery": inner}} | {"A_Indirection": {"arg": inner}}:
+            parts = [inner]
+        case {"RangeFunction": {"functions": [{"List": {"items": [call, _]}}]}}:
+            parts = [call]
+        case {"TypeCast": {"arg": inner, "typeName": kind}} if oid_of_name(kind) == BPCHAR.array:
+            parts = [inner]
+        case {"CoalesceExpr": {"args": values}}:
+            parts = values
+        case {"FuncCall": {"funcname": name, "args": values}} if name_parts(name)[-1] in SHOWS_ELEMENTS:
+            parts = values
+    for part in parts:
+        yield from _shown_parameters(part)
 
 
 def _equivalent_queries(statement: Statement, tables: dict[str, pa.Schema]) -> Iterator[str]:

@@ -32,6 +32,7 @@ from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.constants import check_constants
 from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer, CopyOutEncoder
 from workers.engines.sql.pgwire.cursors import ClientCursors, Portal
+from workers.engines.sql.pgwire.parameter_types import only_shown_parameters
 from workers.engines.sql.pgwire.requests import (
     AwaitDrain,
     AwaitInput,
@@ -67,7 +68,7 @@ from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
 from workers.engines.sql.values.parameters import may_need_conversion, parameter_reader, read_parameters
-from workers.engines.sql.values.types import TEXT, duckdb_cast_type, oid_for_arrow_type
+from workers.engines.sql.values.types import BPCHAR, TEXT, duckdb_cast_type, oid_for_arrow_type
 
 T = TypeVar("T")
 Talk = Generator[Request, Any, T]
@@ -843,7 +844,9 @@ def _plan_binding(statement: Statement, forms: bytes) -> Binding:
     if len(codes) > 1 and len(codes) != count:
         raise SqlError("08P01", f"received {len(codes)} formats for {count} parameters")
     text = _cast_parameters(statement, "${}")
-    readers = [*map(parameter_reader, statement.oids, _binary_format_flags(codes, count))]
+    shown = only_shown_parameters(postgres.parse(statement.text)) if BPCHAR.array in statement.oids else ()
+    described = enumerate(zip(statement.oids, _binary_format_flags(codes, count), strict=True), 1)
+    readers = [parameter_reader(oid, is_binary, number in shown) for number, (oid, is_binary) in described]
     return Binding(forms, text, readers, bool(text) and _returns_rows(text))
 
 

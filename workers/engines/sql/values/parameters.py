@@ -53,7 +53,10 @@ def parameter_to_text(oid: int, binary: bool, data: bytes) -> str:
 
 
 @functools.lru_cache(256)
-def parameter_reader(oid: int, binary: bool) -> Reader:
+def parameter_reader(oid: int, binary: bool, is_only_shown: bool = False) -> Reader:
+    """Inside a query, char(n) lacks its padding. So an array of it keeps that only if just the client sees it."""
+    if oid == types.BPCHAR.array and not is_only_shown:
+        return functools.partial(_read_without_padding, binary)
     if oid in types.BY_ARRAY:
         return functools.partial(_read_array, oid, binary)
     if oid in DATES:
@@ -64,10 +67,12 @@ def parameter_reader(oid: int, binary: bool) -> Reader:
 
 def _read_array(oid: int, binary: bool, data: bytes) -> str:
     element = types.BY_ARRAY[oid].oid
-    if element == types.BPCHAR.oid:  # it is compared with columns, which are kept without their padding
-        texts = parse_array(binary_to_text(oid, data) if binary else data.decode())
-        return _format_list([text and text.rstrip(" ") for text in texts], element)
     return _format_list(_decode_binary_array(data), element) if binary else array_to_list(data.decode(), element)
+
+
+def _read_without_padding(binary: bool, data: bytes) -> str:
+    texts = parse_array(binary_to_text(types.BPCHAR.array, data) if binary else data.decode())
+    return _format_list([text and text.rstrip(" ") for text in texts], types.BPCHAR.oid)
 
 
 def _read_date(data: bytes) -> str:
