@@ -46,6 +46,7 @@ OF_THE_SERVER = re.compile(
     r"has_\w+_privilege|set_config)\b",
     re.IGNORECASE,
 )
+HAS_EFFECTS = re.compile(r"\b(insert|update|delete|nextval)\b", re.IGNORECASE)
 TEMPORARY = re.compile(r"^create temp(orary)? ", re.IGNORECASE)
 NAME_TYPE = re.compile(r"(?<=\d)\s+name\b")  # the columns stringu1 and so on of the shared tables
 FRACTION_TYPES = (700, 701, 1700)
@@ -172,21 +173,29 @@ def depends_on_row_order(witness: Connection, statement: Statement, expected: An
     return False
 
 
+def sequence_resets(witness: Connection) -> bytes:
+    """The statements that bring all sequences back to their present values, which no rollback does."""
+    sequences = witness.execute("SELECT oid, oid::regclass FROM pg_class WHERE relkind = 'S'").fetchall()
+    reads = (f"SELECT {oid}, last_value, is_called FROM {name}" for oid, name in sequences)
+    return ";".join(f"SELECT setval{witness.execute(read).fetchone()}" for read in reads).encode()
+
+
 def run_script(directory: Path, script: str, witness: Connection, node: Connection) -> Counter[Verdict]:
     counts = Counter[Verdict]()
     for statement in statements_of(directory, script):
         if not (QUERY.match(statement.text) or CHANGE.match(statement.text)) or OF_THE_SERVER.search(statement.text):
             continue
+        resets = sequence_resets(witness) if HAS_EFFECTS.search(statement.text) else b""
         witness.pgconn.exec_(b"BEGIN")
         expected = ask(witness, statement)
         actual = expected and ask(node, statement)
-        witness.pgconn.exec_(b"COMMIT" if actual else b"ROLLBACK")
+        witness.pgconn.exec_(b"COMMIT" if actual else b"ROLLBACK;" + resets)
         if node.broken:
             raise click.ClickException(f"{script}:{statement.line}: the node has closed the connection")
         if expected is None:
             continue
         verdict = judge(statement.text, expected, actual)
-        is_query = expected.types != [0] and not re.search(r"(?i)\b(insert|update|delete|nextval)\b", statement.text)
+        is_query = expected.types != [0] and not HAS_EFFECTS.search(statement.text)
         if verdict in (Verdict.ORDER, Verdict.DIFFERENT) and is_query:
             verdict = Verdict.UNDEFINED if depends_on_row_order(witness, statement, expected) else verdict
         counts[verdict] += 1
