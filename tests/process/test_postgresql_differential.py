@@ -390,6 +390,16 @@ def test_a_cast_to_an_array_of_limited_texts_is_refused(servers: list[str]) -> N
         assert client.execute("SELECT 'abc'::varchar(2)").fetchall() == [("ab",)]
 
 
+def test_an_aggregate_belongs_to_the_query_of_its_columns_or_is_refused(servers: list[str]) -> None:
+    inner = "(SELECT b.i FROM a AS b WHERE b.n = a.n)"
+    same = ["max(a.i)", "max((SELECT max(b.i) FROM a AS b))", f"max(c.i + {inner}) FROM a AS c"]
+    same.append("max((SELECT c.i + a.i)) FROM a AS c")
+    assert differences(servers, [f"SELECT (SELECT {one}) FROM a ORDER BY 1" for one in same]) == {}
+    with psycopg.connect(servers[1], autocommit=True) as node:
+        for one in (f"max({inner})", f"max({inner}) FROM a AS c LIMIT 1"):
+            assert outcome(node, f"SELECT (SELECT {one}) FROM a") == "error 0A"
+
+
 def test_parameters_keep_their_values(servers: list[str]) -> None:
     asked = [
         ("SELECT key FROM a WHERE p = %s", Decimal("0.000000000012")),

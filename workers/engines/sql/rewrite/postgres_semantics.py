@@ -71,7 +71,7 @@ from workers.engines.sql.rewrite.ordering import (
 )
 from workers.engines.sql.rewrite.padding import pad_in_query
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
-from workers.engines.sql.rewrite.select_parts import is_volatile_call
+from workers.engines.sql.rewrite.select_parts import is_aggregate_call, is_volatile_call, own_expressions
 from workers.engines.sql.rewrite.signatures import common_type
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
@@ -199,6 +199,8 @@ class Rewriter:
         table_functions.expand_series([*items, *_sort_keys(query)])
         _prefer_aliases_to_rows(query, relations)
         self._bind_parts(query | {"cte_map": None, "from_table": None}, scope.with_relations(relations))
+        if scope.relations and not self.calls.is_stored:
+            _refuse_outer_aggregates(query, relations, scope.relations)
         check_sort_names((name, (source, self._type_of(item))) for name, source, item in sources)
         is_inner = query is not self._root
         keys = {*map(fold_case, _bare_names([*_sort_keys(query), *query["group_expressions"]]))}
@@ -449,6 +451,21 @@ class Rewriter:
             other = column_ref_node("compared") | {BOUND: columns[0][1]}
             if self._compare(node["comparison_type"], [value, other]):
                 node["subquery"]["node"] = build_select([other], subquery_node(query, ["compared"]))
+
+
+def _refuse_outer_aggregates(query: Node, own: Sequence[Relation], outer: Sequence[Relation]) -> None:
+    """An aggregate of an outer query's columns belongs to that query. duckdb misses those that only a subquery uses."""
+    expressions = [*own_expressions([*query["select_list"], query["having"]])]
+    if not any(one["class"] == "SUBQUERY" for one in expressions):  # listing the aggregates takes long at first
+        return
+    last_outer = max(one.number for one in outer)
+    last_own = max((one.number for one in own), default=last_outer)
+    for call in filter(is_aggregate_call, expressions):
+        numbers = [one[RELATION] for one in walk_nodes(call) if "column_names" in one and one.get(RELATION)]
+        innermost = max((number for number in numbers if number <= last_own), default=0)
+        if 0 < innermost <= last_outer and not any("column_names" in one for one in own_expressions([call])):
+            message = "an aggregate whose subquery uses only the columns of an outer query is not supported"
+            raise SqlError("0A000", message, "move the aggregate into that query")
 
 
 def _cast_columns(query: Node, kinds: list[T], cast: Callable[[Node, T], Node]) -> None:
