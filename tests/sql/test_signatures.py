@@ -104,7 +104,7 @@ def differences(witness, cursor, signature):
                 is_right = len(own[1]) == len(right[1]) and all(
                     map(is_same, itertools.repeat(right[0]), right[1], own[1])
                 )
-                is_right &= own[0] == right[0] or not signature.result or signature.name == "pg_typeof"
+                is_right &= own[0] == right[0] or not signature.result
             if not is_right:
                 yield f"{call!r}: {right!s:.80}, not {own!s:.120}"
 

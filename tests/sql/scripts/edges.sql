@@ -46,5 +46,6 @@ SELECT ARRAY[[1, 2], [3, 4]] @> ARRAY[4, 1], ARRAY[[1, 2], [3, 4]] && ARRAY[[2, 
 SELECT to_json(day)::text, to_json('0044-03-15 BC'::date)::text, jsonb_build_object(timestamp '2024-02-29 10:20', 1), extract(decade FROM day), date_trunc('century', day::timestamp)::text FROM edges WHERE isfinite(day) ORDER BY id
 SELECT timestamptz '2024-03-31 12:00+00' - interval '1 month 1 day', interval '-1 month -1 day' + timestamptz '2024-03-31 12:00+00', timestamptz '2024-03-31 12:00+00' - id * interval '1 day', timestamptz '2024-03-31 12:00+00' - took, took + date '2024-03-31' FROM edges ORDER BY id
 SELECT pg_typeof(NULL), pg_typeof('x'), pg_typeof('x' || 'y'), pg_typeof(x) FROM (SELECT 'x' AS x) AS s
+SELECT pg_typeof(pg_typeof(0)), pg_typeof(pg_typeof(0)::text), pg_typeof('a'::varchar(2)), pg_typeof('{a}'::character varying[]), pg_typeof('a'::varchar::text), pg_typeof('a'::varchar || 'b'), pg_typeof(1::text)
 SELECT quote_literal('a\b''c'), quote_literal('a'), parse_ident(' First . "Se.""cond " ')
 SELECT e.id FROM ONLY public.edges e JOIN ONLY edges USING (id) WHERE e.id = 1

@@ -27,7 +27,7 @@ from workers.engines.sql.rewrite.functions import text_operation_node
 from workers.engines.sql.rewrite.json_semantics import json_operation_node, to_json
 from workers.engines.sql.rewrite.literals import read_string
 from workers.engines.sql.rewrite.numeric_semantics import decimal_size_of_text, decimal_size_of_type, wide_common_type
-from workers.engines.sql.rewrite.rules import RULES, search_by_pattern
+from workers.engines.sql.rewrite.rules import RULES, TYPE_TITLE, search_by_pattern
 from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Signature, families_of, resolve
 from workers.engines.sql.rewrite.sql_type import (
     BOOLEAN,
@@ -47,6 +47,7 @@ from workers.engines.sql.rewrite.sql_type import (
 )
 from workers.engines.sql.schema.column_types import json_value
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
+from workers.engines.sql.values.types import VARCHAR
 
 CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
 NATIVE = "native"  # the field for the position of duckdb's own call, in a node that converts its result
@@ -164,8 +165,8 @@ class CallRewriter:
             value = self._without_padding(value)
         node = node | {"child": value if node["try_cast"] else self._before_cast(value, kind)}
         if name == "varchar" and element is target and target["children"]:
-            return function_call_node("left", node, target["children"][0]) | {BOUND: kind}
-        return node
+            node = function_call_node("left", node, target["children"][0]) | {BOUND: kind}
+        return node | {TYPE_TITLE: VARCHAR.title} if name == "varchar" else node
 
     def _without_padding(self, value: Node) -> Node:
         """A bpchar loses its trailing spaces when it becomes a text. A stored expression may rely on them."""

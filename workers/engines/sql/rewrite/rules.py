@@ -38,6 +38,7 @@ from workers.engines.sql.rewrite.sql_type import DOUBLE, JSON, JSONB, REAL, TEXT
 from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
 
+TYPE_TITLE = "type title"  # the field for PostgreSQL's name of a type that the binder takes for text
 LIKE = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
 CHECKED_TIME = f"""CASE WHEN regexp_matches(x, '{MISREAD.pattern}|{ABBREVIATED.pattern}', 'i')
     THEN error('SQLSTATE 22007: unsupported date or time format: "' || left(x, 64) || '"')
@@ -144,11 +145,13 @@ def _format(call: Call) -> Node:
 
 
 def _type_name(call: Call) -> Node:
-    constant = call.arguments[0].get("literal")
-    if constant and call.kinds[0] == UNTYPED and not isinstance(constant["text"], Placeholder):
-        return string_node("unknown")
-    known = type_named(call.kinds[0].or_text.base)
-    return string_node(known.title + "[]" * bool(call.kinds[0].dimensions)) if known else call.node
+    value, kind = call.arguments[0], call.kinds[0]
+    known = type_named(kind.or_text.base)
+    title = value.get(TYPE_TITLE) or (known and known.title)
+    if "literal" in value and kind == UNTYPED and not isinstance(value["literal"]["text"], Placeholder):
+        title = "unknown"
+    name = string_node(title + "[]" * bool(kind.dimensions)) if title else call.node
+    return cast_to(name, TEXT) | {TYPE_TITLE: "regtype"}
 
 
 # ---- patterns ----

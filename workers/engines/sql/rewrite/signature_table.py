@@ -262,5 +262,5 @@ quantile_cont(any, any?) = @percentile
 setval(text, int, bool?) int
 uuid_generate_v4() uuid = gen_random_uuid()
 gen_random_uuid() uuid
-pg_typeof(any) text = @type_name
+pg_typeof(any) = @type_name
 """
