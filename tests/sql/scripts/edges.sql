@@ -47,5 +47,7 @@ SELECT to_json(day)::text, to_json('0044-03-15 BC'::date)::text, jsonb_build_obj
 SELECT timestamptz '2024-03-31 12:00+00' - interval '1 month 1 day', interval '-1 month -1 day' + timestamptz '2024-03-31 12:00+00', timestamptz '2024-03-31 12:00+00' - id * interval '1 day', timestamptz '2024-03-31 12:00+00' - took, took + date '2024-03-31' FROM edges ORDER BY id
 SELECT pg_typeof(NULL), pg_typeof('x'), pg_typeof('x' || 'y'), pg_typeof(x) FROM (SELECT 'x' AS x) AS s
 SELECT pg_typeof(pg_typeof(0)), pg_typeof(pg_typeof(0)::text), pg_typeof('a'::varchar(2)), pg_typeof('{a}'::character varying[]), pg_typeof('a'::varchar::text), pg_typeof('a'::varchar || 'b'), pg_typeof(1::text)
+SELECT last(p), age(p) + 1, row_to_json(p) FROM (SELECT 'Lee' AS last, 7 AS age, 5 AS row_to_json) AS p
+SELECT last(p) FROM (VALUES ('Lee'), ('Kim')) AS p (last) ORDER BY 1
 SELECT quote_literal('a\b''c'), quote_literal('a'), parse_ident(' First . "Se.""cond " ')
 SELECT e.id FROM ONLY public.edges e JOIN ONLY edges USING (id) WHERE e.id = 1

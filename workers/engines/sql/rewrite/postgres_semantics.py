@@ -50,6 +50,7 @@ from workers.engines.sql.rewrite.binder import (
     alternatives,
     as_table_columns,
     cast_to,
+    field_of,
 )
 from workers.engines.sql.rewrite.bound_call import expand
 from workers.engines.sql.rewrite.calls import NATIVE, CallRewriter
@@ -72,7 +73,7 @@ from workers.engines.sql.rewrite.ordering import (
 from workers.engines.sql.rewrite.padding import pad_in_query
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
 from workers.engines.sql.rewrite.select_parts import is_aggregate_call, is_volatile_call, own_expressions
-from workers.engines.sql.rewrite.signatures import common_type
+from workers.engines.sql.rewrite.signatures import common_type, resolve
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
     BOOLEAN,
@@ -405,6 +406,10 @@ class Rewriter:
         return node
 
     def _rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
+        if len(arguments) == 1 and (kind := self._type_of(arguments[0])).family is Family.ROW:
+            fields = [fold_case(field) for field, _ in self._binder.fields(kind)]
+            if name in fields and node["class"] == "FUNCTION" and not resolve(name, (kind,)):
+                return field_of(arguments[0], fields.index(name))  # last(person) is person.last
         found = self.calls.rewrite_call(dict(node), name, arguments)
         if self._context.is_strict or not any(NATIVE in one for one in arguments) or self._type_of(found):
             return found
