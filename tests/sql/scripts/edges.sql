@@ -49,5 +49,6 @@ SELECT pg_typeof(NULL), pg_typeof('x'), pg_typeof('x' || 'y'), pg_typeof(x) FROM
 SELECT pg_typeof(pg_typeof(0)), pg_typeof(pg_typeof(0)::text), pg_typeof('a'::varchar(2)), pg_typeof('{a}'::character varying[]), pg_typeof('a'::varchar::text), pg_typeof('a'::varchar || 'b'), pg_typeof(1::text)
 SELECT last(p), age(p) + 1, row_to_json(p) FROM (SELECT 'Lee' AS last, 7 AS age, 5 AS row_to_json) AS p
 SELECT last(p) FROM (VALUES ('Lee'), ('Kim')) AS p (last) ORDER BY 1
+SELECT count(DISTINCT j), count(j) FROM (VALUES ('{"a": 1}'::jsonb), ('{"a": 1.0}'), ('null'), (NULL), ('"1"')) AS v (j)
 SELECT quote_literal('a\b''c'), quote_literal('a'), parse_ident(' First . "Se.""cond " ')
 SELECT e.id FROM ONLY public.edges e JOIN ONLY edges USING (id) WHERE e.id = 1

@@ -80,6 +80,7 @@ from workers.engines.sql.rewrite.sql_type import (
     BPCHAR,
     INET,
     INTEGER,
+    JSONB,
     REAL,
     TEXT,
     UNRESOLVED,
@@ -400,6 +401,8 @@ class Rewriter:
                     return columns[0]
                 rewrite_sort_keys(node, self._type_of, ())
                 sort_distinct_values(node)
+                if name == "count" and node.get("distinct") and [*map(self._type_of, arguments)] == [JSONB]:
+                    replace_node(arguments[0], sort_key(arguments[0], JSONB))  # 1 and 1.0 are equal
                 return self._rewrite_call(node, name, arguments)
             case _:
                 self.calls.unify(alternatives(node))
