@@ -90,8 +90,7 @@ class NodeConnections:
         try:
             return work(self.tables.cursor())
         except psycopg.Error as error:
-            has_ended = self.tables.closed or error.diag.severity_nonlocalized == "FATAL"  # libpq may see the end later
-            raise Unknown if has_ended else _classify_error(str(error.sqlstate), error) from None
+            raise Unknown if self.tables.closed else _classify_error(str(error.sqlstate), error) from None
 
     def on_owned_tables(self, step: Callable[[psycopg.Cursor[Any]], list[str]]) -> None:
         if wrong := self.on_sql_port(step):
