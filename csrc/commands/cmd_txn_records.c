@@ -2,8 +2,9 @@
  *
  * The pages, by their stored names, little-endian:
  *
- *   claim          u64 epoch and u64 count of the last transaction, i64 time, u64 1 if its lock is open; then, from
- *                  apply level 10 on, epoch, count and time of earlier locks whose transactions may be unfinished
+ *   claim          u64 epoch and u64 count of the last transaction, i64 time, u64 1 if its lock is open, or from
+ *                  apply level 14 on 2 if it is open and void; then, from apply level 10 on, epoch, count and time of
+ *                  earlier locks whose transactions may be unfinished
  *   orders         u64 newest epoch, then for each commit record u64 epoch, u64 count, u64 length
  *   order/ + name  one chunk of a commit record; name is u64 epoch, u64 count, u32 chunk number
  */
@@ -150,7 +151,8 @@ static void cmd_nd_lock(nd_cmd *c)
     int found = read_lock_page(c->store, c->vshard, &old);
     nd_lock held = old.lock;
     if (found >= 0 && !held.open && nd_tx_cmp(&held.last, &tx) < 0) {
-        held = (nd_lock){tx, c->now_ms, 1};
+        const bool is_void = c->argv[2].len >= 2 && (c->argv[2].ptr[0] & ND_TERMS_VOID);
+        held = (nd_lock){tx, c->now_ms, is_void ? ND_LOCK_VOID : ND_LOCK_OPEN};
         found = replace_lock(c, &old, &held);
     }
     if (found < 0)
@@ -242,8 +244,8 @@ static uint32_t find_record(const record_entry *records, uint32_t n, const nd_tx
     return i;
 }
 
-/* nd.order transaction bytes: stores the commit record. Replies 1 if the transaction is now committed and survives
- * any crash, or 0 if a newer coordinator has taken over and may have released its locks. */
+/* nd.order transaction bytes: stores the commit record. Replies 1 if it is stored, now or from before, and survives any
+ * crash. Replies 0 if a newer coordinator has taken over and may have released the transaction's locks. */
 static void cmd_nd_commit_record(nd_cmd *c)
 {
     nd_tx tx;
@@ -255,7 +257,8 @@ static void cmd_nd_commit_record(nd_cmd *c)
         return;
     int n = read_records(c->store, &epoch, &records);
     const bool leads = tx.epoch == epoch;
-    if (n >= 0 && leads && find_record(records, (uint32_t)n, &tx) == (uint32_t)n) {
+    const bool was_stored = n > 0 && find_record(records, (uint32_t)n, &tx) < (uint32_t)n;
+    if (n >= 0 && leads && !was_stored) {
         records[n] = (record_entry){tx, bytes->len};
         n = write_records(c->store, epoch, records, (uint32_t)n + 1);
         for (uint32_t at = 0; n >= 0 && at < bytes->len; at += PART_BYTES) {
@@ -265,7 +268,7 @@ static void cmd_nd_commit_record(nd_cmd *c)
         }
     }
     free(records);
-    reply_int_or_fail(c, n, leads);
+    reply_int_or_fail(c, n, leads || was_stored);
 }
 
 /* nd.settled transaction: deletes the commit record, once all slices are applied or the record is revoked. */

@@ -14,11 +14,15 @@
 #define ND_UNFINISHED_MAX 255 /* earlier lock times that a vShard keeps */
 #define ND_COORDINATOR_VSHARD 0
 
+#define ND_LOCK_OPEN 1
+#define ND_LOCK_VOID 2  /* open, but its transaction's conditional commit record must be revoked */
+#define ND_TERMS_VOID 8 /* in the first byte of a lock request's terms: a lock that it takes is void */
+
 /* cffi:begin */
 typedef struct nd_lock {
     nd_tx last;
     int64_t now_ms; /* the time that the transaction uses for key expiry in this vShard */
-    uint64_t open;  /* 1 or 0 */
+    uint64_t open;  /* 0, ND_LOCK_OPEN or ND_LOCK_VOID */
 } nd_lock;
 
 /* Reads the vShard's lock record. Returns 1, 0 if it was never locked (*out is zeroed), or < 0 on a fatal error. */

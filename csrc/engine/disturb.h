@@ -20,12 +20,15 @@ void disturb_free(nd_engine *e);
 /* Whether the request was taken away, to be submitted again in a later turn. */
 #define DELAYS(e, mark, req) disturb_by_delay(e, mark, req)
 #define MARK(mark) disturb_count_mark(mark)
+/* For a constant whose real value would make a path rare. */
+#define SIMULATED_OR(simulated, real) (simulated)
 #define DISTURB_BEGIN_TURN(e) disturb_begin_turn(e)
 #define DISTURB_FREE(e) disturb_free(e)
 #else
 #define DISTURBS(mark) false
 #define DELAYS(e, mark, req) false
 #define MARK(mark) ((void)0)
+#define SIMULATED_OR(simulated, real) (real)
 #define DISTURB_BEGIN_TURN(e) ((void)0)
 #define DISTURB_FREE(e) ((void)0)
 #endif

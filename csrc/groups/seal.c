@@ -78,9 +78,9 @@ int nd_engine_seal_batches(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t
     }
     e->open_groups.n = kept;
     rotate_pending_groups(&e->open_groups, first);
+    e->recs_n = n;
     if (e->went_on)
         forward_dispatch_all(e);
-    e->recs_n = n;
     if (n) {
         e->m->batches += n;
         e->m->batch_bytes += total;

@@ -13,7 +13,7 @@ enum stage {
     WAITS,   /* waiting for earlier transactions, or for a retry */
     LOCKS,   /* taking its locks */
     HOLDS,   /* taking its locks while its commit record is being logged, or is logged already */
-    REVOKES, /* deleting that commit record, because not all locks came in time */
+    REVOKES, /* deleting that commit record, because not all locks came in time, or one is void */
     LOGS,    /* logging its commit record */
     SLICES,  /* applying its slices */
     SETTLES, /* deleting its commit record after all slices are applied */
@@ -39,6 +39,8 @@ typedef struct txn {
     bool logged;                           /* the early commit record is in the log; in REVOKES, it may be */
     bool restarts;                         /* the next attempt follows without delay */
     bool found;                            /* a former coordinator committed it, and may have sent slices */
+    bool is_conditional;                   /* it was found with a conditional commit record, so it may be revoked */
+    bool has_void_lock, has_released_lock; /* what the lock requests of HOLDS have met */
     uint64_t since_ms, until_ms, again_ms; /* again_ms: when to retry a step that is not per vShard */
     uint64_t vshards[WORDS]; /* those of `parts`, unless they have applied the slice of a former coordinator */
     part *parts;
@@ -145,6 +147,7 @@ static void enter_stage(nd_sequencer *o, txn *t, enum stage stage)
     t->stage = stage;
     t->again_ms = 0;
     t->logged = t->found || stage == REVOKES;
+    t->has_void_lock = t->has_released_lock = false;
     for (uint32_t i = 0; i < t->n; i++) {
         part *p = &t->parts[i];
         bool ends = stage == FREES || stage == ENDS;
@@ -168,6 +171,12 @@ static txn *find_txn(const nd_sequencer *o, uint32_t id)
     while (t && t->id != id)
         t = t->next;
     return t;
+}
+
+void nd_sequencer_add_recovered_conditional(nd_sequencer *o, uint32_t id, nd_tx tx, const uint16_t *vshards, uint32_t n)
+{
+    nd_sequencer_add_recovered(o, id, tx, vshards, n, true);
+    find_txn(o, id)->is_conditional = true;
 }
 
 /* ---- pauses ---- */
@@ -345,6 +354,19 @@ static void log_commit_record(const run *r, txn *t)
     emit_txn_step_if_due(r, t, ND_DUE_COMMIT);
 }
 
+/* Decides a transaction whose early commit record is logged, once all its lock requests are answered. */
+static void leave_holds(const run *r, txn *t)
+{
+    if (t->is_conditional && t->has_released_lock) { /* by its slice, unless the record is gone */
+        enter_stage(r->o, t, LOGS);
+    } else if (t->has_void_lock) {
+        t->until_ms = 0;
+        enter_stage(r->o, t, REVOKES);
+    } else {
+        enter_stage(r->o, t, SLICES);
+    }
+}
+
 /* Takes the locks and logs the commit record concurrently. No slice is sent before both are done, so the record can
  * be revoked on a timeout. An inherited record cannot, because the former coordinator may have sent slices. */
 static void request_locks_and_log_commit(const run *r, txn *t)
@@ -353,7 +375,7 @@ static void request_locks_and_log_commit(const run *r, txn *t)
     if (!t->logged)
         log_commit_record(r, t);
     if (all && t->logged)
-        enter_stage(r->o, t, SLICES);
+        leave_holds(r, t);
     else if (!all && !t->found && (r->now_ms >= t->until_ms || attempt_timed_out(r, t)))
         enter_stage(r->o, t, REVOKES);
 }
@@ -568,6 +590,9 @@ void nd_sequencer_report_step_result(nd_sequencer *o, const nd_due_step *s, enum
         return;
     part *p = &t->parts[s->part];
     const bool whole = is_coordinators_own_step(s);
+    t->has_void_lock |= answer == ND_VOID;
+    t->has_released_lock |= answer == ND_REFUSED;
+    answer = answer == ND_VOID ? ND_DONE : answer;
     if (answer == ND_DONE && !whole && !p->done && p->sent_ms)
         o->answer_ms =
             (7 * o->answer_ms + (now_ms < p->sent_ms + ANSWER_MS_MAX ? now_ms - p->sent_ms : ANSWER_MS_MAX)) / 8;

@@ -12,6 +12,10 @@
  * higher number may lock one of its vShards, because its own lock would then be rejected as outdated. If the locks
  * do not arrive in time, the commit record is revoked, as if it had never been logged.
  *
+ * A *conditional* commit record is logged just as early, although its transaction has conditions. Each participant logs
+ * their outcome with its lock, which is *void* unless they hold. The transaction commits only if no lock is void, and
+ * otherwise its record is revoked. A successor finds the same outcome, because any lock that it takes anew is void.
+ *
  * There are no deadlocks. A transaction requests locks only when every earlier one that shares a vShard is past the
  * commit stage, so two conflicting transactions have the same order everywhere. A transaction that does not get all
  * its locks within ND_HOLD_MS releases them and retries with a new number and a longer timeout, until its deadline.
@@ -46,7 +50,7 @@ typedef struct nd_sequencer nd_sequencer;
 
 /* The steps that may be due. A step's `part` is an index into the transaction's vShards, in the order given. */
 enum nd_due {
-    ND_DUE_LOCK = 1, /* lock the part; answer ND_DONE, or ND_REFUSED if this lock was already released */
+    ND_DUE_LOCK = 1, /* lock the part; answer ND_DONE, ND_VOID, or ND_REFUSED if this lock was already released */
     ND_DUE_JUDGE,    /* all locks are held: call nd_sequencer_commit_or_abort or nd_sequencer_request_more_locks now */
     ND_DUE_COMMIT,   /* log the commit record; answer ND_DONE */
     ND_DUE_SLICE,    /* send the part its slice; answer ND_DONE */
@@ -58,9 +62,10 @@ enum nd_due {
 };
 
 enum nd_answer {
-    ND_LATER,  /* the step failed, or its result is unknown: retry */
-    ND_DONE,   /* the step succeeded */
-    ND_REFUSED /* the lock cannot be taken under this transaction number */
+    ND_LATER,   /* the step failed, or its result is unknown: retry */
+    ND_DONE,    /* the step succeeded */
+    ND_REFUSED, /* the lock cannot be taken under this transaction number */
+    ND_VOID     /* the lock is held, but the conditional commit record must be revoked; ND_DUE_REFUSE follows */
 };
 
 typedef struct nd_due_step {
@@ -79,12 +84,16 @@ bool nd_sequencer_leads(const nd_sequencer *o);
 uint32_t nd_sequencer_txn_count(const nd_sequencer *o); /* returns the number of transactions not yet forgotten */
 
 /* Adds a client's transaction on these distinct vShards. It is refused if it does not hold its locks by until_ms.
- * at_once means that it writes unconditionally, so ND_DUE_JUDGE is skipped. */
+ * at_once means that its commit record is logged while its locks are being taken, so ND_DUE_JUDGE is skipped. */
 void nd_sequencer_add(nd_sequencer *o, uint32_t id, const uint16_t *vshards, uint32_t n, uint64_t until_ms,
                       bool at_once);
 /* Adds a transaction whose commit record a former coordinator logged. at_once must be as it was originally. */
 void nd_sequencer_add_recovered(nd_sequencer *o, uint32_t id, nd_tx tx, const uint16_t *vshards, uint32_t n,
                                 bool at_once);
+/* Likewise for a conditional commit record. If a lock is already released, ND_DUE_COMMIT precedes the slices, and must
+ * succeed only if the record is still stored: a later coordinator may have revoked it. */
+void nd_sequencer_add_recovered_conditional(nd_sequencer *o, uint32_t id, nd_tx tx, const uint16_t *vshards,
+                                            uint32_t n);
 
 /* nd_sequencer_run calls fn once for each step that is due; fn may call the functions below. It returns true if it
  * should be run again immediately. */

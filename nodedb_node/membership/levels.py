@@ -124,6 +124,7 @@ SQL_COMPUTED = 13  # generated columns, and unique indexes with WHERE or lower()
 SQL_RECLAIMS = 13  # a new lock table asks all workers to reclaim their locks: workers/engines/sql/lock_placement.py
 SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/values/ordered_keys.py
 
+CONDITIONAL_RECORDS = 14  # a transaction with watches commits while it locks: csrc/sequencer/sequencer.h
 GRAPH_DENSE_REPLIES = 14  # bitmaps of nodes without deleted ids: workers/engines/graph/algorithms/messages.py
 INDEPENDENT_REQUESTS = 14  # a leader keeps no order for other nodes: csrc/groups/queues/older_nodes.h
 LABEL_SETS = 14  # remote read looks up several values of a label: csrc/commands/series/table.h

@@ -14,6 +14,7 @@
 #include "groups/vshard/follower_read.h"
 #include "groups/receive.h"
 #include "groups/replica.h"
+#include "groups/txn/coordinator_state.h"
 
 #define NODES 3u
 #define LOGS (GROUPS / WORKERS)
@@ -83,6 +84,7 @@ typedef struct world {
     uint32_t txns_n, event;
     uint64_t seed, ticked_us, stale_reads;
     bool kind;
+    bool forgets_conflicts; /* so that many transactions with watches get conditional commit records */
 } world;
 
 static char names[KEYS][16];
@@ -505,6 +507,8 @@ static void step(world *w, uint32_t txns)
         begin(w, one);
         client_io(&w->clients[one]);
     }
+    if (w->forgets_conflicts && draw(w, 4) == 0)
+        w->nodes[node].engine->coordinator->queue.judged_left = 0;
     turn_of(w, node);
     carry(w, node);
     receive(w, node, other);
@@ -683,7 +687,7 @@ static uint32_t run_world(uint64_t seed, uint32_t txns, uint64_t *stale_reads)
 {
     static world w;
     static nd_route routes[ND_VSHARDS];
-    w = (world){.seed = seed * 7919 + 1, .ticked_us = now_us};
+    w = (world){.seed = seed * 7919 + 1, .ticked_us = now_us, .forgets_conflicts = seed % 2};
     nd_clock_set(now_us);
     for (uint32_t v = 0; v < ND_VSHARDS; v++)
         routes[v] =

@@ -360,6 +360,38 @@ static void test_slices_are_delayed(void)
     nd_sequencer_free(w.o);
 }
 
+typedef struct inherited {
+    nd_sequencer *o;
+    enum nd_answer locks[2];
+    char steps[16]; /* a letter for each step after the locks */
+    uint64_t now_ms;
+} inherited;
+
+static void answer_and_note_step(void *ctx, const nd_due_step *step)
+{
+    static const char letters[ND_DUE_FORGET + 1] = {
+        [ND_DUE_COMMIT] = 'c', [ND_DUE_SLICE] = 'a', [ND_DUE_SETTLE] = 'd', [ND_DUE_FREE] = 'f'};
+    inherited *t = ctx;
+    t->steps[strlen(t->steps)] = letters[step->what];
+    if (step->what == ND_DUE_LOCK)
+        nd_sequencer_report_step_result(t->o, step, t->locks[step->part], t->now_ms);
+    else if (letters[step->what])
+        nd_sequencer_report_step_result(t->o, step, ND_DONE, t->now_ms);
+}
+
+/* `steps` has c for the check of the commit record, a for a slice, d for the record's deletion and f for a release. */
+static void test_inherited_conditional_record(enum nd_answer first, enum nd_answer second, const char *steps)
+{
+    inherited t = {nd_sequencer_new(), {first, second}, "", 0};
+    nd_sequencer_lead(t.o, 2);
+    nd_sequencer_add_recovered_conditional(t.o, 1, (nd_tx){1, 1}, (uint16_t[]){0, 1}, 2);
+    for (; t.now_ms < 5000; t.now_ms += 500)
+        while (nd_sequencer_run(t.o, t.now_ms, answer_and_note_step, &t))
+            ;
+    ND_ASSERT(strcmp(t.steps, steps) == 0);
+    nd_sequencer_free(t.o);
+}
+
 int main(int argc, char **argv)
 {
     uint32_t done = 0, seeds = argc > 1 ? (uint32_t)atoi(argv[1]) : 300;
@@ -368,6 +400,10 @@ int main(int argc, char **argv)
     test_the_deadline_holds_while_locks_are_released(false);
     test_the_deadline_holds_while_locks_are_released(true);
     test_queued_pauses_share_a_turn();
+    test_inherited_conditional_record(ND_DONE, ND_DONE, "aad");
+    test_inherited_conditional_record(ND_DONE, ND_VOID, "dff");
+    test_inherited_conditional_record(ND_DONE, ND_REFUSED, "caad");
+    test_inherited_conditional_record(ND_VOID, ND_LATER, "");
     for (uint32_t seed = 0; seed < seeds; seed++)
         done += history(seed);
     fprintf(stderr, "%u of %u transactions were done\n", done, seeds * TXNS);

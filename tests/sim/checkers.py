@@ -81,6 +81,7 @@ class Checkers:
 
     def __init__(self) -> None:
         self.slice_times: dict[tuple[int, ...], bytes] = {}  # by transaction: lock_rules.py
+        self.has_watches: dict[tuple[int, ...], bool] = {}  # by transaction and vShard: lock_rules.py
         self.truths: dict[int, Truth] = {}
 
     def add_group(self, group: int, founders: Configuration) -> None:

@@ -183,7 +183,8 @@ class EngineProcess(Process):
         self.tell_time()
         self._host.record_start(self.worker)
         self._open_engine()
-        self.journal, self._lock_rules = Journal(self), LockRules(self.checkers.slice_times)
+        self.journal = Journal(self)
+        self._lock_rules = LockRules(self.checkers.slice_times, self.checkers.has_watches)
         self.turns = TurnRunner(
             self.engine, self.journal, HybridLogicalClock(), self, self.tell_time, self.wall_ms, self._draw_seed
         )

@@ -82,6 +82,7 @@ class Shares(NamedTuple):
     moves: float
     pipelines: float
     jobs: float = 0.0  # only where no write fails, because a pipeline goes on after a failure
+    watches: float = 0.0  # beyond their usual share
 
 
 class Programs:
@@ -105,14 +106,14 @@ class Programs:
     def draw(self, keys: Keys, history: list[Operation]) -> Program:
         """The next one, on these keys."""
         self.keys, self.history = keys, history
-        scripts, renewals, moves, pipelines, jobs = self.shares
+        scripts, renewals, moves, pipelines, jobs, watches = self.shares
         shares = {
             self._read: 0.2,
             self._single: 0.1,
             self._mset: 0.15,
             self._exec: 0.17,
             self._copy: 0.05,
-            self._watch: 0.13,
+            self._watch: 0.13 + watches,
             self._script: scripts * 0.6,
             self._follow: scripts * 0.4,
             self._renew: renewals / 2,

@@ -46,7 +46,7 @@ RECEIPT_MUTATIONS: dict[str, Mutation] = {
     "revoked-records-have-receipts": Mutation(
         "the members of a revoked commit record count as applied",
         FAILOVER,
-        ((COMMITS, "s->receipts.len && s->phase != PHASE_APPLYING ?", "false ?"),),
+        ((COMMITS, "may_have_list && s->phase != PHASE_APPLYING ?", "false ?"),),
     ),
     "closed-members-commit": Mutation(
         "the coordinator begins a transaction after the question about it",

@@ -113,7 +113,7 @@ class Client:
         self.life = self.asked = self.wanted = 0
         self.program: Program | None = None
         shape = sessions.shape
-        shares = Shares(shape.scripts, shape.renewals, shape.moves, shape.pipelines, shape.jobs)
+        shares = Shares(shape.scripts, shape.renewals, shape.moves, shape.pipelines, shape.jobs, shape.watches)
         self.programs = Programs(
             number, self.world.rng, shares, lambda: int(self.world.now_us), sessions.mark, sessions.moved
         )

@@ -74,6 +74,7 @@ class TransactionShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     moves: float = 0.0  # likewise, of elements between lists
     pipelines: float = 0.0  # likewise, of several operations that are sent at once
     jobs: float = 0.0  # likewise, of jobs that a pipeline stores and pushes
+    watches: float = 0.0  # likewise, of further transactions with WATCH
     neighbours: bool = False  # keys share vShards
     think_us: int = 60_000
     wait_us_max: int = 0  # once all groups have leaders, every request is answered within this time; 0: no bound

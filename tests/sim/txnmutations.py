@@ -10,6 +10,8 @@ SCRIPTS, TABLE = "csrc/groups/scripts/distributed.c", "csrc/groups/queues/lock_t
 PIPELINE, BUNDLES = "csrc/turn/pipeline.c", "csrc/groups/coordinator/bundles.c"
 SHARES, RECORD = "csrc/groups/txn/shares.c", "csrc/groups/txn/commit_record.c"
 CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)
+WATCHES = ("watches",)
+CONDITIONAL = "csrc/groups/txn/conditional_locks.c"
 SPREAD, TXN = "csrc/groups/coordinator/coordinator.c", "csrc/groups/local/txn.c"
 
 TXN_MUTATIONS: dict[str, Mutation] = {
@@ -97,6 +99,39 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         "watched keys may change before all is locked",
         SPECS,
         ((CONDITIONS, "changed |= (int64_t)get64(p->results.p + p->at) <= now_ms;", ""),),
+    ),
+    "void-locks-commit": Mutation(
+        "a conditional commit record counts although a lock is void",
+        WATCHES,
+        ((ORDER, "} else if (t->has_void_lock) {", "} else if (false) {"),),
+    ),
+    "successor-takes-valid-locks": Mutation(
+        "a new coordinator completes a conditional commit record whose watches nobody has checked",
+        WATCHES,
+        ((SPREAD, "        return TERMS_VOID;", "        return 0;"),),
+    ),
+    "void-locks-are-not-stored": Mutation(
+        "only the first coordinator learns that a watched key has changed",
+        WATCHES,
+        ((SPREAD, "return p->watches.len ? TERMS_CONDITIONAL : 0;", "return 0;"),),
+    ),
+    "conditional-locks-ignore-pending-writes": Mutation(
+        "a lock is stored as valid behind a write to its watched key, and is trusted as a successor trusts it",
+        WATCHES,
+        (
+            (CONDITIONAL, " || !has_applied_all_writes(e, req->vshard)", ""),
+            (LOCKS, "(of_batch || watches", "(of_batch || lock_request_flags(&argv[2]) & TERMS_CONDITIONAL || watches"),
+        ),
+    ),
+    "successor-ignores-conditions": Mutation(
+        "a new coordinator completes a conditional commit record although it finds a void lock",
+        WATCHES,
+        ((RECORD, "s->is_conditional ? RECORD_CONDITIONAL : 0", "0"),),
+    ),
+    "conditional-members-overtake": Mutation(
+        "a batch gets a conditional commit record although a member watches what an earlier one writes",
+        WATCHES,
+        ((CONDITIONS, " || batch_member_watches_any(m, &written))", ")"),),
     ),
     "seen-once": Mutation(
         "keys of several groups are read one after the other, and nobody looks whether they have changed meanwhile",
@@ -188,7 +223,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
                 SPREAD,
                 "on_step_reply(e, s, what, number, p, n);",
                 "for (uint32_t i = 0; i < s->n; i++)\n"
-                "    if (i == number || (what == ND_DUE_LOCK && writes_unconditionally(s)))\n"
+                "    if (i == number || (what == ND_DUE_LOCK && logs_commit_early(s)))\n"
                 "        on_step_reply(e, s, what, i, p, n);",
             ),
         ),

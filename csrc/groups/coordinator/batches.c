@@ -19,10 +19,12 @@
 
 #define MEMBERS_MAX 512
 #define PREFETCH_BYTES_MAX 2048
-#define GATHER_MS 10            /* a batch whose locks take longer no longer holds back unrelated transactions */
-#define GATHER_MEMBERS_PER_MS 4 /* a large batch gets more time, since its locks need more CPU time */
-#define BATCH_BYTES_MAX 1048576 /* a member that is larger forms a batch of its own */
-#define TIME_COMMAND_BYTES 48   /* at least the size of the command that begins a slice, with one member */
+#define GATHER_MS 10               /* a batch whose locks take longer no longer holds back unrelated transactions */
+#define GATHER_MEMBERS_PER_MS 4    /* a large batch gets more time, since its locks need more CPU time */
+#define BATCH_BYTES_MAX 1048576    /* a member that is larger forms a batch of its own */
+#define TIME_COMMAND_BYTES 48      /* at least the size of the command that begins a slice, with one member */
+#define CONDITIONAL_VSHARDS_MAX 64 /* each conditional lock looks through its group's pending writes */
+#define JUDGED_AFTER_CONFLICT SIMULATED_OR(1, 32) /* batches, after a failed watch or a void lock */
 
 /* ---- members ---- */
 
@@ -264,7 +266,7 @@ static bool waits_for_outage(const nd_engine *e, batch_uses *blocked, const batc
     return waits;
 }
 
-static bool is_logging_unconditional_batch(const dist_txn *s)
+static bool is_logging_early_record(const dist_txn *s)
 {
     return s->phase == PHASE_LOGGING && !s->answered && !s->batch->judged;
 }
@@ -282,7 +284,7 @@ static bool may_gather(const nd_engine *e)
 static bool should_delay_unrelated_commands(const nd_engine *e, const dist_txn *s)
 {
     const uint64_t until_ms = s->batch->started_ms + gather_ms(s->batch);
-    return is_logging_unconditional_batch(s) && dist_txn_now(e) < until_ms && may_gather(e);
+    return is_logging_early_record(s) && dist_txn_now(e) < until_ms && may_gather(e);
 }
 
 /* Returns the link to the first member that is not known to be blocked. */
@@ -379,10 +381,24 @@ static void prepare_command_batch(nd_engine *e, dist_txn *s)
     }
     s->lacks_time = !b->judged;
     s->by_key = true;
-    if (b->judged)
+    if (b->judged || s->is_conditional)
         txn_batch_request_conditions(e, s);
-    else
+    if (!b->judged)
         commit_record_from_shares(e, s);
+}
+
+/* Whether a batch that has conditions saves a round by a conditional commit record. */
+static bool chooses_conditional_record(nd_engine *e, const txn_batch *b)
+{
+    uint32_t *judged_left = &e->coordinator->queue.judged_left;
+    if (!e->groups[0].shared || e->level < ND_LEVEL_CONDITIONAL_RECORDS ||
+        vshards_count(&b->uses.vshards) > CONDITIONAL_VSHARDS_MAX)
+        return false;
+    if (*judged_left) {
+        --*judged_left;
+        return false;
+    }
+    return txn_batch_depends_only_on_watches(b);
 }
 
 static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
@@ -400,7 +416,6 @@ static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
                    .src = SRC_LOCAL,
                    .resp = first->to.resp};
     b->troubled = needs_unresponsive_group(e, first);
-    b->checks_each_watch = e->level >= ND_LEVEL_BATCHES;
     b->started_ms = dist_txn_now(e);
     s->began_ms = first->began_ms;
     for (const batch_member *m = first; m; m = m->next) {
@@ -409,6 +424,9 @@ static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
         s->needs_space |= m->needs_space;
         s->began_ms = m->began_ms < s->began_ms ? m->began_ms : s->began_ms;
     }
+    s->is_conditional = b->judged && chooses_conditional_record(e, b);
+    b->judged &= !s->is_conditional;
+    b->checks_each_watch = e->level >= ND_LEVEL_BATCHES && !s->is_conditional;
     (first->is_script ? distributed_begin_script_batch : prepare_command_batch)(e, s);
     dist_txn_submit_to_sequencer(e, s);
     return b;
@@ -509,7 +527,7 @@ static void wait_for_answered_clients(nd_engine *e, const txn_batch *finished)
     if (!may_gather(e) || !e->polled || finished->judged)
         return;
     for (uint32_t i = 0; i < all->cap && !has_successor; i++)
-        has_successor = all->v[i] && all->v[i]->batch && is_logging_unconditional_batch(all->v[i]);
+        has_successor = all->v[i] && all->v[i]->batch && is_logging_early_record(all->v[i]);
     if (has_successor)
         e->m->gathering_waits += gathering_begin(g, e->now_us, finished->n);
     nd_sequencer_delay_slices(all->sequencer, g->until_us != 0);
@@ -534,6 +552,8 @@ void txn_batch_decide_commits(nd_engine *e, dist_txn *s)
     batch_member *rejected, *deferred;
     txn_batch_check_conditions(e, s, &rejected, &deferred);
     requeue_at_front(e, deferred);
+    if (rejected)
+        e->coordinator->queue.judged_left = JUDGED_AFTER_CONFLICT;
     for (batch_member *m = rejected; m; m = m->next)
         reply_to_member(e, m, m->reply.p, m->reply.len);
     free_members(e, rejected);
@@ -542,6 +562,15 @@ void txn_batch_decide_commits(nd_engine *e, dist_txn *s)
 }
 
 /* ---- failures ---- */
+
+void txn_batch_on_void_lock(nd_engine *e, txn_batch *b)
+{
+    MARK("lock-is-void");
+    b->dissolved = true;
+    for (batch_member *m = b->first; m; m = m->next)
+        m->met_void_lock = true;
+    e->coordinator->queue.judged_left = JUDGED_AFTER_CONFLICT;
+}
 
 /* Queues members that have not committed again, and refuses those whose deadline has passed. */
 static void requeue_uncommitted_members(nd_engine *e, batch_member *first)

@@ -9,7 +9,9 @@
  * A batch has one time, the latest of its locks. By that time all its commands and watched keys judge expiry.
  *
  * If a member watches keys or moves an element, the batch is judged under its locks (batch_conditions.c). Otherwise its
- * commit record is logged while the locks are being taken.
+ * commit record is logged while the locks are being taken. In a cluster, a small batch with watches does that too, with
+ * a conditional record. If that is revoked, the members start again and are judged. Since this costs them two rounds,
+ * batches are judged for as long as watches keep failing.
  *
  * Scripts wait in the same queue, but form batches of their own, because they run at the coordinator
  * (scripts/distributed.h). A script never overtakes one that shares a vShard or its connection. Scripts with
@@ -37,7 +39,8 @@ void txn_batches_free(nd_engine *e);    /* frees the queued transactions */
 
 /* Decides which members commit, once all locks are held. Sets s->answered if nothing remains to be committed. */
 void txn_batch_decide_commits(nd_engine *e, dist_txn *s);
-void txn_batch_finish(nd_engine *e, dist_txn *s); /* answers the members, after all slices are applied */
+void txn_batch_on_void_lock(nd_engine *e, txn_batch *b); /* its conditional commit record will be revoked */
+void txn_batch_finish(nd_engine *e, dist_txn *s);        /* answers the members, after all slices are applied */
 /* Takes a result for the whole batch, and answers its members or queues them again. The result is "+" if its scripts
  * have succeeded, and otherwise the reply that reports the failure. */
 void txn_batch_ended(nd_engine *e, dist_txn *s, const uint8_t *result, size_t n);

@@ -3,6 +3,7 @@
 
 #include "clients/progress.h"
 #include "commands/cmd_staging.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/coordinator/batches.h"
 #include "groups/coordinator/bundles.h"
@@ -187,7 +188,14 @@ static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
         lock_times_retain_for_txn(e, s);
         lock_only_keys_of_slices(e, s);
     }
-    nd_sequencer_add_recovered(e->coordinator->sequencer, s->id, *tx, vshards, s->n, flags & RECORD_EARLY);
+    s->is_conditional = flags & RECORD_CONDITIONAL;
+    if (s->is_conditional) {
+        MARK("conditional-record-is-inherited");
+        s->phase = PHASE_LOGGING; /* its record may be logged again, with the inherited list of members */
+        nd_sequencer_add_recovered_conditional(e->coordinator->sequencer, s->id, *tx, vshards, s->n);
+    } else {
+        nd_sequencer_add_recovered(e->coordinator->sequencer, s->id, *tx, vshards, s->n, flags & RECORD_EARLY);
+    }
 }
 
 /* As nd_list_commit_records, but it fails unless all records can be read. */
@@ -269,6 +277,15 @@ static void delete_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
     participants_send_request(e, s, ND_DUE_SETTLE, 0, row, ND_COORDINATOR_VSHARD, argv, argv[2].len ? 3 : 2);
 }
 
+static uint8_t flags_of_lock_request(const dist_txn *s, const participant *p)
+{
+    if (!s->is_conditional)
+        return s->batch && s->batch->checks_each_watch ? TERMS_EACH_WATCH : 0;
+    if (!s->batch) /* it is inherited, without its watches */
+        return TERMS_VOID;
+    return p->watches.len ? TERMS_CONDITIONAL : 0;
+}
+
 static void request_lock(nd_engine *e, dist_txn *s, uint32_t part)
 {
     ND_ASSERT(part < s->n);
@@ -279,7 +296,7 @@ static void request_lock(nd_engine *e, dist_txn *s, uint32_t part)
     const uint32_t n = lock_times_list_retained(e, p->vshard, unfinished);
     if (!s->by_key)
         requested_keys_add_all(&p->keys, true);
-    const uint8_t flags = s->batch && s->batch->checks_each_watch ? TERMS_EACH_WATCH : 0;
+    const uint8_t flags = flags_of_lock_request(s, p);
     const uint32_t len = s->by_key || flags || n ? lock_terms_encode(&p->keys, flags, unfinished, n, terms) : 0;
     terms[len] = 's';
     p->asked_ms = p->asked_ms ? p->asked_ms : dist_txn_now(e);
@@ -339,7 +356,8 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
         delete_commit_record(e, s, &tx);
         break;
     case ND_DUE_REFUSE:
-        dist_txn_fail(e, s, s->error[0] ? s->error : e->texts[ND_TEXT_TRYAGAIN]);
+        if (!s->answered) /* an inherited transaction has no client */
+            dist_txn_fail(e, s, s->error[0] ? s->error : e->texts[ND_TEXT_TRYAGAIN]);
         break;
     case ND_DUE_FORGET:
         forget_txn(e, s);
@@ -352,8 +370,8 @@ static bool is_lock_granted(enum lock_reply status)
     return status == LOCK_HELD || status == LOCK_FENCED || status == LOCK_WATCH_CHANGED;
 }
 
-/* Records a participant's reply to a lock request (nd.claim). Returns whether the lock was granted (ND_DONE), refused
- * (ND_REFUSED) or must be requested again (ND_LATER). */
+/* Records a participant's reply to a lock request (nd.claim). Returns whether the lock was granted (ND_DONE or
+ * ND_VOID), refused (ND_REFUSED) or must be requested again (ND_LATER). */
 static enum nd_answer on_lock_reply(dist_txn *s, participant *p, const uint8_t *reply, size_t n)
 {
     const enum lock_reply status = reply[0];
@@ -366,6 +384,8 @@ static enum nd_answer on_lock_reply(dist_txn *s, participant *p, const uint8_t *
     p->now_ms = (int64_t)get64(reply + 1);
     p->version = get64(reply + 9);
     participant_results(p, reply + LOCK_REPLY_BYTES, n - LOCK_REPLY_BYTES);
+    if (status == LOCK_WATCH_CHANGED && s->is_conditional)
+        return ND_VOID;
     return status == LOCK_OVER ? ND_REFUSED : ND_DONE;
 }
 
@@ -414,6 +434,8 @@ static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t num
         became = on_lock_reply(s, p, answer, n);
     else if (became == ND_DONE && what == ND_DUE_SLICE)
         on_slice_reply(p, answer, n);
+    if (became == ND_VOID && s->batch)
+        txn_batch_on_void_lock(e, s->batch);
     if (became != ND_LATER && (what == ND_DUE_LOCK || what == ND_DUE_FREE))
         p->asked_ms = 0;
     nd_sequencer_report_step_result(e->coordinator->sequencer, &step, became, dist_txn_now(e));

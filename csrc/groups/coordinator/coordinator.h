@@ -21,18 +21,18 @@
  *         v
  *     LOCKING --------- nothing to write, CONFLICT_WATCH, an error or the deadline --> done, locks released
  *       |  ^
- *       |  | not all locks came in time: the commit record is revoked, and a new attempt begins
+ *       |  | a lock is late or void: the commit record is revoked, and a new attempt begins
  *       v  |
- *     LOGGING           the commit record is written once all locks are held, or at once for unconditional writes
+ *     LOGGING           the commit record is written once all locks are held, or at once (batches.h)
  *         |
  *         | the commit record is committed and all locks are held
  *         v
  *     APPLYING -------- all slices are applied: reply, then delete the commit record --------> done
  *
- * A new leader of group 0 finds unfinished commit records in the rows and completes them; they enter at LOCKING and
- * skip LOGGING. When a coordinator loses its leadership, it hands transactions before LOGGING to its successor. Later
- * ones are in doubt, and get their replies from the successor (txn/commit_receipts.h). A client gets UNKNOWN if its
- * results were lost, as when an unreplicated participant crashes.
+ * A new leader of group 0 finds unfinished commit records in the rows and completes them; a conditional one may
+ * have to be revoked. When a coordinator loses its leadership, it hands transactions before LOGGING to its successor.
+ * Later ones are in doubt, and get their replies from the successor (txn/commit_receipts.h). A client gets UNKNOWN if
+ * its results were lost, as when an unreplicated participant crashes.
  */
 #ifndef ND_GROUPS_TXN_COORDINATOR_H
 #define ND_GROUPS_TXN_COORDINATOR_H

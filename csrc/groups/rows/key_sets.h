@@ -83,6 +83,8 @@ bool lock_keys_conflict(const lock_keys *k, const nd_cmdrow *row, const nd_arg *
 #define TERMS_WRITES_ALL 1
 #define TERMS_USES_ALL 2
 #define TERMS_EACH_WATCH 4 /* the reply must report on each watched key, for a batch */
+#define TERMS_VOID ND_TERMS_VOID
+#define TERMS_CONDITIONAL 16 /* the leader must add TERMS_VOID unless the watches hold (txn/conditional_locks.h) */
 #define TERMS_ONLY_READ 0x8000
 #define TERMS_BYTES_MAX (2 + ND_UNFINISHED_MAX * ND_TX_BYTES + 2 * (LISTED_KEYS_MAX + FILTER_BITS))
 #define LISTED_KEYS_MAX 7

@@ -111,6 +111,18 @@ static void record_member_writes(judgement *j, const batch_member *m)
     }
 }
 
+bool txn_batch_depends_only_on_watches(const txn_batch *b)
+{
+    write_set written = {0};
+    for (const batch_member *m = b->first; m; m = m->next) {
+        if (!m->writes || m->is_script || m->is_move || m->met_void_lock || batch_member_watches_any(m, &written))
+            return false;
+        for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
+            share_add_written_keys(h, &written);
+    }
+    return true;
+}
+
 /* ---- moves ---- */
 
 /* Collects the replies to the moves' reads, which follow those about watched keys. Leaves all cursors at the start. */

@@ -17,9 +17,10 @@ typedef struct batch_member { /* a client's transaction or script */
     uint64_t renewed_ms; /* when its client was last sent a progress notice, or 0 */
     size_t size;         /* bytes that it adds to a commit record, at most; without an element that it moves */
     bool writes, needs_space;
-    bool alone;    /* must not share a batch */
-    bool answered; /* its client has the reply, or waits for another attempt */
-    bool is_move;  /* the transaction is the one command in `move` */
+    bool alone;         /* must not share a batch */
+    bool met_void_lock; /* so its next batch is judged */
+    bool answered;      /* its client has the reply, or waits for another attempt */
+    bool is_move;       /* the transaction is the one command in `move` */
     vshard_bits vshards;
     member_share *shares; /* for the vShards with commands, in ascending order; a move has its source first */
     uint32_t n_shares;
@@ -50,7 +51,7 @@ typedef struct txn_batch {
     batch_uses uses;
     uint64_t started_ms;
     uint64_t slow_until_ms; /* until then it counts as slow, but making progress (txn_batch_renew_deadline) */
-    bool judged;            /* some member watches keys, moves an element or is a script */
+    bool judged;            /* its commit record waits for what its locks find */
     bool mixes;             /* so do all its members */
     bool has_unrelated;     /* a script has joined it that conflicts with no earlier one */
     bool checks_each_watch; /* its lock requests have TERMS_EACH_WATCH */
@@ -78,6 +79,9 @@ bool batch_member_renew_deadline(nd_engine *e, batch_member *m, bool at_once);
  * Call for each member in order, after participant_index_table. */
 bool batch_member_watch_failed(const nd_engine *e, dist_txn *s, const batch_member *m, int64_t now_ms);
 bool batch_member_watches_any(const batch_member *m, const write_set *written);
+/* Whether a conditional commit record could decide the batch: all members write, with commands that are known before
+ * the locks, none has met a void lock, and none watches what an earlier one writes. */
+bool txn_batch_depends_only_on_watches(const txn_batch *b);
 /* Adds the watched keys, and the reads that the moves need, to the lock requests. */
 void txn_batch_request_conditions(nd_engine *e, dist_txn *s);
 /* Judges the members by the replies to the lock requests, and gives the moves their writes. Takes out of the batch the

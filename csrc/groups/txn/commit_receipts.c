@@ -193,7 +193,8 @@ void commit_receipts_add_results(nd_engine *e, dist_txn *s)
 nd_arg commit_receipts_of_settlement(const dist_txn *s)
 {
     static const uint8_t revoked = SETTLED_REVOKED;
-    return s->receipts.len && s->phase != PHASE_APPLYING ? (nd_arg){&revoked, 1} : bytes_view(&s->receipts);
+    const bool may_have_list = s->receipts.len || s->is_conditional; /* other replicas may know an inherited one's */
+    return may_have_list && s->phase != PHASE_APPLYING ? (nd_arg){&revoked, 1} : bytes_view(&s->receipts);
 }
 
 /* ---- questions ---- */

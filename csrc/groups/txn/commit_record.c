@@ -24,13 +24,19 @@ uint8_t *slice_append_time(const nd_engine *e, bytes *slice, uint16_t vshard, co
     return counts;
 }
 
+static uint16_t record_flags(const dist_txn *s)
+{
+    return (logs_commit_early(s) ? RECORD_EARLY : 0) | (s->lacks_time ? RECORD_LACKS_TIME : 0) |
+           (s->is_conditional ? RECORD_CONDITIONAL : 0);
+}
+
 /* Appends the participant's header. The record must have room for it and for the slice, so that it does not move. */
 static void begin_slice(dist_txn *s, participant *p, uint32_t size)
 {
     uint8_t *header = s->record.p + s->record.len;
     ND_ASSERT(s->record.cap - s->record.len >= PART_HEADER + (size_t)size);
     put16(header, p->vshard);
-    put16(header + 2, (writes_unconditionally(s) ? RECORD_EARLY : 0) | (s->lacks_time ? RECORD_LACKS_TIME : 0));
+    put16(header + 2, record_flags(s));
     put32(header + 4, size);
     s->record.len += PART_HEADER;
     p->slice = (nd_arg){header + PART_HEADER, size};

@@ -7,8 +7,9 @@
 #define ND_GROUPS_TXN_COMMIT_RECORD_H
 #include "groups/txn/participants.h"
 
-#define RECORD_EARLY 1      /* the record was logged before all locks were held */
-#define RECORD_LACKS_TIME 2 /* an early record whose slices must be sent with the latest time of the locks */
+#define RECORD_EARLY 1       /* the record was logged before all locks were held */
+#define RECORD_LACKS_TIME 2  /* an early record whose slices must be sent with the latest time of the locks */
+#define RECORD_CONDITIONAL 4 /* an early record that commits only if no lock is void */
 
 /* Builds the record of a batch of commands from its members' shares. The members have the same order in all slices.
  * Returns whether any slice has a command. */

@@ -40,6 +40,7 @@ typedef struct batch_queue { /* the transactions that wait for a batch (batches.
     uint64_t moved_ms;    /* when any transaction last made progress */
     vshard_bits stuck;    /* vShards on which nothing has moved for long, as of the last tick (txn_progress.h) */
     uint64_t renewed_ms;  /* when the deadlines were last renewed */
+    uint32_t judged_left; /* so many batches with watches are judged before the next has a conditional commit record */
     gathering gathering;
     cluster_gathering cluster_gathering;
 } batch_queue;

@@ -6,7 +6,8 @@
  *       of each read as a u32 length and the reply. For a batch, an i64 for each watched key precedes the results:
  *       the time until which the key is unchanged, or 0 if it has changed.
  *   f   As h, but the vShard is a read-only mirror (mirror.h).
- *   w   The lock is held, but a watched key has changed. i64 time, u64 version. Batches never get this.
+ *   w   The lock is held, but it is void, or a watched key has changed. i64 time, u64 version. Judged batches never
+ *       get this.
  *   o   The transaction does not hold the lock, and can no longer take it. The time is 0 if it was not kept.
  *   b   An earlier transaction still holds the lock: retry. To nd.readkeys: ask each vShard instead.
  *   d   The transaction's commands for this vShard (its slice) were applied. Results follow as for h.
@@ -30,6 +31,7 @@
 #include "groups/rows/disk_damage.h"
 #include "groups/rows/run.h"
 #include "groups/txn/commit_receipts.h"
+#include "groups/txn/conditional_locks.h"
 #include "groups/txn/execute.h"
 #include "groups/txn/participants.h"
 #include "groups/vshard/write.h"
@@ -132,7 +134,10 @@ static void handle_lock_request(nd_engine *e, const vshard_request *req)
     }
     lock_keys_add_terms(&v->keys, &req->argv[2]);
     lock_keys_add_terms(&v->covered, &req->argv[2]);
-    submit_write(e, req, NULL);
+    if (lock_request_flags(&req->argv[2]) & TERMS_CONDITIONAL)
+        conditional_lock_submit(e, req);
+    else
+        submit_write(e, req, NULL);
 }
 
 /* Whether the transaction still holds the lock in the store, although the next transaction's lock was already submitted
@@ -555,7 +560,8 @@ static void apply_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
     if (reply->discard)
         return;
     const txn_request watched = {.watches = watches};
-    const bool holds = is_open && (of_batch || watches_are_unchanged(e, &watched, held.now_ms));
+    const bool is_valid = is_open && held.open != ND_LOCK_VOID;
+    const bool holds = is_valid && (of_batch || watches_are_unchanged(e, &watched, held.now_ms));
     const bool busy = nd_tx_cmp(&held.last, &tx) < 0;
     const bool replaced = nd_tx_cmp(&held.last, &tx) > 0 && e->level >= ND_LEVEL_BATCHES;
     const int64_t locked_ms =

@@ -26,7 +26,7 @@
 enum lock_reply {
     LOCK_HELD = 'h',          /* nd.claim: lock granted; the results of the reads follow */
     LOCK_FENCED = 'f',        /* nd.claim: lock granted, but the vShard is a read-only mirror */
-    LOCK_WATCH_CHANGED = 'w', /* nd.claim: lock granted, but a watched key has changed */
+    LOCK_WATCH_CHANGED = 'w', /* nd.claim: lock granted, but it is void or a watched key has changed */
     LOCK_BUSY = 'b',          /* nd.claim: an earlier transaction still holds the lock; retry */
     LOCK_OVER = 'o',          /* either request: the lock was already released, or can no longer be taken */
     LOCK_APPLIED = 'd'        /* nd.slice: the commands ran and the lock is released; results follow */

@@ -327,7 +327,7 @@ bool is_coordinator(const nd_engine *e)
     return e->coordinator->sequencer && (!g->shared || (g->leads && g->lease_us));
 }
 
-bool writes_unconditionally(const dist_txn *s)
+bool logs_commit_early(const dist_txn *s)
 {
     return s->batch ? !s->batch->judged : s->writes && !dist_txn_runs_on_coordinator(s) && !s->ask.watches.len;
 }
@@ -342,7 +342,7 @@ void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
     s->phase = PHASE_LOCKING;
     e->coordinator->due = true;
     nd_sequencer_add(e->coordinator->sequencer, s->id, vshards, s->n, dist_txn_deadline(e, s->began_ms),
-                     writes_unconditionally(s));
+                     logs_commit_early(s));
 }
 
 /* ---- replies to the client ---- */

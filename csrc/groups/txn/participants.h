@@ -78,6 +78,7 @@ typedef struct dist_txn {
     bool fenced;      /* a participant is a read-only mirror, so the coordinator must refuse writes that it computes */
     bool answered;    /* the client was sent its reply, which may happen in any phase */
     bool lacks_time;  /* the commit record does not have the slices' common time, so they are sent with `time_ms` */
+    bool is_conditional; /* it has a conditional commit record (sequencer/sequencer.h) */
     /* The locks cover only the participants' `keys`, not their whole vShards. These keys must not grow within an attempt,
      * because a mirror applies a slice ahead of the writes that have passed its lock. */
     bool by_key;
@@ -178,6 +179,6 @@ void coordinator_send_without_reply(nd_engine *e, const nd_cmdrow *row, uint32_t
 bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply);
 /* Asks the coordinator for the outcome of a transaction that has held the vShard's lock for too long. */
 void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx);
-/* Whether the transaction writes unconditionally, so its commit record can be logged while its locks are taken. */
-bool writes_unconditionally(const dist_txn *s);
+/* Whether the transaction's commit record is logged while its locks are being taken. */
+bool logs_commit_early(const dist_txn *s);
 #endif
