@@ -7,6 +7,7 @@
 #ifndef ND_CONN_H
 #define ND_CONN_H
 #include "clients/acl.h"
+#include "clients/input_batching.h"
 #include "clients/resp.h"
 #include "engine/dest.h"
 #include "engine/engine.h"
@@ -140,7 +141,8 @@ struct conn {
     pending_writes pending_writes; /* the writes since `writing` was last 0 */
     struct pipeline *pipeline;     /* the operations that wait for earlier ones (turn/pipeline.h), or NULL */
     size_t pipeline_bytes;         /* of those operations */
-    uint32_t merge_allowance;      /* see turn/pipeline_merge.c; 0 before the first merge */
+    input_batching batching;
+    uint32_t merge_allowance; /* see turn/pipeline_merge.c; 0 before the first merge */
     bool expects_merge; /* its last pipeline had a write that waited, so the next one queues its first write too */
     bool interrupted;   /* a command has failed for lack of a worker or leader since `pipeline_bytes` was 0 */
     nd_arg *py_argv;

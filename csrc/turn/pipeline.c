@@ -93,13 +93,16 @@ static bool may_overtake_queue(const nd_engine *e, const conn *c, const plain_co
     return !(q && q->first && q->last->link);
 }
 
-/* Whether a command for a free slot waits for the rest of its read, which may bring more for that slot. */
-static bool waits_for_rest_of_read(const nd_engine *e, const conn *c, const plain_command *plain)
+/* Whether a command for a free slot waits for the rest of its read or batch, which may bring more for that slot. */
+static bool waits_for_more_input(const nd_engine *e, const conn *c, const plain_command *plain)
 {
     if (e->probes && c->pipeline->ready_first) /* the input must not wait for the disk before those are sent */
         return true;
-    if (plain->is_instant || !e->rest_n || c->waiting || c->solo || c->scan.pos > GATHERED_BYTES_MAX)
+    const bool joins_batch = batching_is_on(&c->batching) && e->clients->served;
+    if (plain->is_instant || !(e->rest_n || joins_batch) || c->waiting || c->solo || c->scan.pos > GATHERED_BYTES_MAX)
         return false;
+    if (joins_batch)
+        return true;
     return plain->cmd.row->key_first != 1 || lookahead_slot_may_recur(e, &e->pipelines->ahead, plain->key_slot);
 }
 
@@ -123,8 +126,10 @@ bool pipeline_add_plain(nd_engine *e, conn *c, const plain_command *plain, bool 
         slot_queue_append(e, p, plain->key_slot, enqueue_ordered_command(e, c, OPERATION_PLAIN, cmd, plain->inner));
         return true;
     }
-    if (!q && !waits_for_rest_of_read(e, c, plain))
+    if (!q && !waits_for_more_input(e, c, plain))
         return false;
+    if (q && q->is_busy && q->follows_write)
+        pipeline_note_conflict(c);
     operation *o = operation_of_command(e, OPERATION_PLAIN, cmd->row->flags & ND_CMD_WRITE ? TRAIT_WRITES : 0, cmd);
     front_charge_estimated_time(e, c, cmd->row);
     operation_enqueue(e, c, o, false);
@@ -247,6 +252,7 @@ void pipeline_advance(nd_engine *e, conn *c)
     const uint64_t busy_ns = e->busy_ns;
     if (p->reply.p)
         finish_merged_transaction(e, c);
+    pipeline_hold_or_start_batch(e, c);
     for (bool has_started = true; has_started;) {
         runs_start_ready(e, c, busy_ns);
         operation *o = p->first;

@@ -7,7 +7,8 @@
  * must only drop those whose deadline has passed, because a timeout frees the slot.
  *
  * The commands for a busy slot wait, and then travel together as a run (pipeline_runs.c). So do those that arrive in one
- * read of the socket. They do not hold back other slots.
+ * read of the socket. They do not hold back other slots, except briefly on a connection that many callers share
+ * (pipeline_batches.c).
  *
  * Some operations also wait for other slots. They get their reply slots at once, and join the ordered queue (pipeline.c),
  * while the input behind them is still read:
@@ -43,10 +44,13 @@ typedef struct pipelines { /* what a worker's connections share */
     struct slot_queue *spare_queues;
     uint32_t spare_n;
     lookahead ahead;
+    list holding; /* the connections whose next batch is held */
 } pipelines;
 
 void pipelines_init(nd_engine *e);
 void pipelines_free(nd_engine *e);
+/* Resumes the connections whose held batch is due. Returns when the next one is, or 0. */
+uint64_t pipelines_resume_due_batches(nd_engine *e);
 
 /* Begins a request for the current command, which has not been queued, and returns the destination of its reply. A request
  * for ALL_SLOTS needs an idle connection, whose input then waits for the reply. */
@@ -86,7 +90,7 @@ static inline bool pipeline_queue_plain(nd_engine *e, conn *c, const plain_comma
                                 : c->expects_merge;
         pending_writes_add(&c->pending_writes, !c->writing, plain->inner, plain->key_slot);
     }
-    if (!is_blocked && c->head == c->tail && (plain->is_instant || !e->rest_n))
+    if (!is_blocked && c->head == c->tail && (plain->is_instant || !(e->rest_n || batching_is_on(&c->batching))))
         return false;
     return pipeline_add_plain(e, c, plain, is_blocked);
 }

@@ -65,12 +65,18 @@ typedef struct pipeline {
     uint32_t exclusive_end; /* no command may pass an unanswered slot before this one */
     uint32_t wave_end;      /* the operations before this slot start when no command that passed them is unanswered */
     uint32_t settled_end;   /* all commands before this slot that passed the queue are answered */
+    uint32_t batch_first;   /* with `holds_batch`, no command from this slot on may start */
+    bool holds_batch;
     merge merged;
     bytes reply; /* the merged transaction's reply, once it has arrived */
 } pipeline;
 
 static inline bool seq_before(uint32_t a, uint32_t b) { return (int32_t)(a - b) < 0; }
 static inline bool operation_writes(const operation *o) { return (o->traits & TRAIT_WRITES) != 0; }
+static inline bool operation_is_held(const pipeline *p, const operation *o)
+{
+    return p->holds_batch && !seq_before(o->seq, p->batch_first);
+}
 
 /* ---- pipeline_operations.c ---- */
 
@@ -129,6 +135,11 @@ enum start pipeline_send(nd_engine *e, conn *c, operation *o, const outgoing *ou
 
 void runs_start_ready(nd_engine *e, conn *c, uint64_t busy_ns); /* sends the commands of the ready slots */
 void run_take_reply(nd_engine *e, conn *c, slot_queue *q, const nd_arg *reply);
+
+/* ---- pipeline_batches.c ---- */
+
+void pipeline_note_conflict(conn *c);                     /* a command has found a write in flight for its slot */
+void pipeline_hold_or_start_batch(nd_engine *e, conn *c); /* updates `holds_batch` */
 
 /* ---- pipeline_merge.c ---- */
 

@@ -21,12 +21,13 @@ static bool may_join_run(const nd_engine *e, const conn *c, const operation *fir
 
 /* Returns how many of the slot's commands travel together, and sets *writes.
  *
- * A read that waits for no write needs no log, and can wait for room for its reply, so it stays out of a run with writes if
- * it returns data. At the leader's own worker, such reads gain nothing from a run, and neither do those after the last write. */
+ * A read that waits for no write or batch needs no log, and can wait for room for its reply, so it stays out of a run with
+ * writes if it returns data. At the leader's own worker, such reads gain nothing from a run, and neither do those after the last write. */
 static uint32_t choose_run(nd_engine *e, const conn *c, const slot_queue *q, bool *writes)
 {
     const operation *first = q->first;
     const bool reads_are_instant = front_leads_vshard(e, first->cmd.vshard);
+    const bool reads_may_wait = q->follows_write || batching_is_on(&c->batching);
     bool has_read_data = false;
     uint32_t n = 0, last_write = 0;
     *writes = false;
@@ -37,7 +38,7 @@ static uint32_t choose_run(nd_engine *e, const conn *c, const slot_queue *q, boo
             break;
         n++;
         last_write = operation_writes(o) ? n : last_write;
-        has_read_data |= !last_write && !q->follows_write && (o->cmd.row->flags & ND_CMD_RETURNS);
+        has_read_data |= !last_write && !reads_may_wait && (o->cmd.row->flags & ND_CMD_RETURNS);
     }
     *writes = last_write != 0;
     return reads_are_instant ? last_write : n;
@@ -92,6 +93,8 @@ void runs_start_ready(nd_engine *e, conn *c, uint64_t busy_ns)
 {
     while (c->pipeline->ready_first) {
         slot_queue *q = next_ready_slot(c);
+        if (operation_is_held(c->pipeline, q->first))
+            return;
         if (!pipeline_may_start(e, c, q->first, busy_ns) || start_slot(e, c, q) == START_WAITS)
             return;
     }

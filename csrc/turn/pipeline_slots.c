@@ -66,10 +66,11 @@ static void free_queue(nd_engine *e, slot_queue *q)
 static void set_ready(pipeline *p, slot_queue *q, bool is_ready)
 {
     if (is_ready && !q->ready_link) {
-        q->ready_next = NULL;
-        q->ready_link = p->ready_end;
+        const bool precedes_held = p->holds_batch && !operation_is_held(p, q->first);
+        q->ready_link = precedes_held ? &p->ready_first : p->ready_end;
+        q->ready_next = *q->ready_link;
         *q->ready_link = q;
-        p->ready_end = &q->ready_next;
+        *(q->ready_next ? &q->ready_next->ready_link : &p->ready_end) = &q->ready_next;
     } else if (!is_ready && q->ready_link) {
         *q->ready_link = q->ready_next;
         *(q->ready_next ? &q->ready_next->ready_link : &p->ready_end) = q->ready_link;
@@ -213,6 +214,8 @@ void pipeline_free(nd_engine *e, conn *c)
         operation_free(e, o);
     }
     ND_ASSERT(!p->busy_slots && !c->pipeline_bytes);
+    if (p->holds_batch)
+        list_remove_value(&e->pipelines->holding, c->idx);
     free(p->reply.p);
     free(p);
     c->pipeline = NULL;
@@ -232,5 +235,6 @@ void pipelines_free(nd_engine *e)
         free(allocate_queue(all));
     ND_ASSERT(all->operations.bytes_used == 0); /* the leak checker does not look into a slab */
     nd_slab_destroy(&all->operations);
+    free(all->holding.v);
     free(all);
 }

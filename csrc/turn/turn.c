@@ -100,6 +100,8 @@ void turn_send_forwarded_commands(nd_engine *e)
     peers_send(e);
 }
 
+static uint64_t earlier_alarm(uint64_t a_us, uint64_t b_us) { return !a_us || (b_us && b_us < a_us) ? b_us : a_us; }
+
 int nd_engine_flush(nd_engine *e, uint64_t now_us)
 {
     e->now_us = now_us;
@@ -127,7 +129,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     budget_resume_waiting(e);
     admission_resume_waiting(e);
     publishers_resume(e);
-    events_set_alarm(e, e->coordinator->queue.gathering.until_us);
+    events_set_alarm(e, earlier_alarm(e->coordinator->queue.gathering.until_us, pipelines_resume_due_batches(e)));
     more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
     more = more || e->coordinator->due_scripts.n || turn_time_exceeds_budget(e, e->remote_ns);
     more = more || (e->py_queue.n && !may_run_python_command(e));
@@ -168,6 +170,7 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
         if (!c)
             continue;
         pipeline_free_if_idle(e, c);
+        batching_tick(&c->batching);
         conn_check_deadlines(e, c);
     }
     for (uint32_t i = 0; i < e->calls_n && !catches_up;) {

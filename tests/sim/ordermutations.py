@@ -15,7 +15,7 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         "a connection sends a command while an earlier one on its slot is in flight, and nothing asserts otherwise",
         ALL,
         (
-            (PIPELINE, "if (!q && !waits_for_rest_of_read(e, c, plain))", "if (!q || !q->first)"),
+            (PIPELINE, "if (!q && !waits_for_more_input(e, c, plain))", "if (!q || !q->first)"),
             (SLOTS, "    if (q)\n        mark_busy(p, q, s, seq);", "if (q && q->first) mark_busy(p, q, s, seq);"),
             (SLOTS, "find_or_add_queue(e, c->pipeline, key_slot, to.seq)", "&(slot_queue){0}"),
         ),
@@ -25,7 +25,7 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         ALL,
         (
             (PIPELINE, "return !(q && q->first && q->last->link);", "return true;"),
-            (PIPELINE, "if (!q && !waits_for_rest_of_read", "if ((!q || !q->is_busy) && !waits_for_rest_of_read"),
+            (PIPELINE, "if (!q && !waits_for_more_input", "if ((!q || !q->is_busy) && !waits_for_more_input"),
         ),
     ),
     "run-repeats-a-read-before-a-write": Mutation(
@@ -37,6 +37,11 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         "the commands of a run whose outcome is not known are sent again",
         ("order-deadlines",),
         ((RUNS, "runs_again = reply_is_refusal(&error) &&", "runs_again = true ||"),),
+    ),
+    "held-batch-is-forgotten": Mutation(
+        "a held batch starts only when more input or a reply arrives",
+        ALL,
+        (("csrc/turn/pipeline_batches.c", "conn_resume(e, c);", "(void)c;"),),
     ),
     "oldest-command-stays-parked": Mutation(
         "a command that has waited for its slot is parked behind the replies that wait for it",
