@@ -1,9 +1,11 @@
 /* input_batching.c: see input_batching.h. */
 #include "clients/input_batching.h"
 
+#include "base/serial.h"
+
 static void enter_state(input_batching *b, enum batching_state state) { *b = (input_batching){.state = state}; }
 
-static bool is_unanswered(const input_batching *b, uint32_t head) { return (int32_t)(head - b->end) < 0; }
+static bool is_unanswered(const input_batching *b, uint32_t head) { return serial_distance(head, b->end) < 0; }
 
 void batching_count_conflict(input_batching *b, uint32_t head, uint32_t tail)
 {
