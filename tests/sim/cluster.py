@@ -14,6 +14,7 @@ from nodedb_node.raft.messages import CaughtUp, Configuration, GroupConfig, Role
 from tests.sim.checkers import Checkers, Gone, require
 from tests.sim.engines import EngineProcess
 from tests.sim.hosts import Host
+from tests.sim.late_writes import LateWrites
 from tests.sim.machine import Machine
 from tests.sim.network import Network, Weather
 from tests.sim.process import Process, Request
@@ -67,6 +68,7 @@ class Cluster:
         )
         self.verbose = False
         self.client_messages = 0  # requests and answers that arrived
+        self.late_writes = LateWrites()
         self.crashing = True
         self.out_of_contact: set[tuple[int, int, int, int]] = set()  # leaders that were, when last looked at
         self.on_candidate: Callable[[Process, int], None] = lambda process, group: None

@@ -472,6 +472,8 @@ class EngineProcess(Process):
     def forward(self) -> None:
         assert self.engine is not None
         for member, kind, body in self.engine.pending_remote_messages():
+            if kind == lib.ND_REMOTE_COMMANDS:
+                self.cluster.late_writes.check_commands(self.node, self.round_us, body)
             self.cluster.streams[self.worker].send(self, member, kind, body)
 
     def schedule_turn(self) -> None:
@@ -550,16 +552,16 @@ class EngineProcess(Process):
 
     def _beat(self, life: int) -> None:
         if life == self.life:
-            self.arrive(self._on_beat)
+            self.arrive(self._on_beat, self.now())
             self.world.after(TICK_US, self._beat, life)
 
-    def _on_beat(self, now: int) -> None:
+    def _on_beat(self, now: int, due_us: int) -> None:
         assert self.engine is not None
         if self._refused_ticks:
             self._refused_ticks -= 1
             if not self._refused_ticks:
                 self.engine.refuse_writes(-1)
-        self.turns.on_deadlines(False)
+        self.turns.on_deadlines(late=now - due_us > TICK_US)
         if self.cluster.spec.has_fault("full_memory"):  # only then do many keys expire
             self.engine.sweep_expired(self.turns.read_timestamp(), self.tell_time(), expiry.ROWS, expiry.COLD_ROWS)
         self.turns.propose()

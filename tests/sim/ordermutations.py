@@ -43,6 +43,11 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         ALL,
         (("csrc/turn/pipeline_batches.c", "conn_resume(e, c);", "(void)c;"),),
     ),
+    "ring-restarts-a-deadline": Mutation(
+        "a write that has waited in a ring beyond its deadline still goes to its leader",
+        ("order-deadlines",),
+        (("csrc/peers/peer.c", "return !progress_is_overdue(e, to, sent_ms);", "return true;"),),
+    ),
     "oldest-command-stays-parked": Mutation(
         "a command that has waited for its slot is parked behind the replies that wait for it",
         ("order-handovers",),

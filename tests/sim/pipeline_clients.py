@@ -125,11 +125,14 @@ class PipelineClient:
         while replies := self.link.take(1):
             (reply,) = replies
             self.progress_us = self.world.now_us
+            operation = self.pipeline.unanswered[0]
             self._check(with_client_errors(reply))
             if not isinstance(reply, ErrorReply):
                 self.workload.histories["replies"].append(reply)
                 continue
             self.world.fault(f"reply.{reply.kind}")
+            if reply.kind == "UNKNOWN" and operation and operation.form == "plain":
+                self.cluster.late_writes.note_unknown(self.process.node, self.process.now(), operation.steps[0])
             if self.cluster.spec.transactions.knows_outcomes:
                 require(reply.kind != "UNKNOWN", "outcome", f"client {self.number} got {reply}")
 
