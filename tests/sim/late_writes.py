@@ -1,20 +1,40 @@
 """Checks that a node sends no write to a leader after it has answered that write with -UNKNOWN.
 
-The client's next read must settle the outcome (docs/errors.md). Its replies alone cannot show a violation, because a slow
-leader may still apply a write that it already has.
+The client's next read must settle the outcome (docs/errors.md). Its replies alone cannot show a violation, because a
+slow leader may still apply a write that it already has.
 """
 
 import struct
 from collections import defaultdict
+from collections.abc import Iterator
 
 from nodedb_node.loadtest.check.pipelines import Step
 from tests.sim.checkers import require
 
+PREFIX = struct.Struct("<19xB")  # of a forwarded command (csrc/groups/queues/forward.c); it ends with the flags
+NUMBER = struct.Struct("<I")
+TAGGED = 2
+TAG_BYTES = 8
+
 
 def encode_arguments(step: Step) -> bytes:
-    """As in a forwarded command or run: args_put of csrc/engine/entry.h."""
+    """As in a forwarded command or run."""
     arguments = [str(word).encode() for word in step.words[1:]]
-    return b"".join(struct.pack("<I", len(argument)) + argument for argument in arguments)
+    return b"".join(NUMBER.pack(len(argument)) + argument for argument in arguments)
+
+
+def clients_writes(message: bytes) -> Iterator[bytes]:
+    """Leaves out reads, and the steps by which a coordinator may still complete a transaction. Neither has a tag."""
+    end = 0
+    while (start := end) < len(message):
+        is_tagged = PREFIX.unpack_from(message, start)[0] & TAGGED
+        end += PREFIX.size + (TAG_BYTES if is_tagged else 0)
+        (argc,) = NUMBER.unpack_from(message, end)
+        end += NUMBER.size
+        for _ in range(argc):
+            end += NUMBER.size + NUMBER.unpack_from(message, end)[0]
+        if is_tagged:
+            yield message[start:end]
 
 
 class LateWrites:
@@ -31,4 +51,5 @@ class LateWrites:
         """A worker that was stopped in the middle of a turn cannot know the time, so the turn's beginning counts."""
         for answered_us, arguments, step in self._unknown[node]:
             if answered_us < turn_us and arguments in message:
-                require(False, "late write", f"node {node} sends {step} {turn_us - answered_us} µs after its -UNKNOWN")
+                is_late = any(arguments in write for write in clients_writes(message))
+                require(not is_late, "late write", f"node {node} sends {step} after it has answered it with -UNKNOWN")
