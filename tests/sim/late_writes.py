@@ -15,6 +15,7 @@ PREFIX = struct.Struct("<19xB")  # of a forwarded command (csrc/groups/queues/fo
 NUMBER = struct.Struct("<I")
 TAGGED = 2
 TAG_BYTES = 8
+DISTRIBUTED = b"nd.spread"
 
 
 def encode_arguments(step: Step) -> bytes:
@@ -24,7 +25,7 @@ def encode_arguments(step: Step) -> bytes:
 
 
 def clients_writes(message: bytes) -> Iterator[bytes]:
-    """Leaves out reads, and the steps by which a coordinator may still complete a transaction. Neither has a tag."""
+    """Leaves out reads, and a coordinator's transactions, which it may still complete. Their steps have no tags."""
     end = 0
     while (start := end) < len(message):
         is_tagged = PREFIX.unpack_from(message, start)[0] & TAGGED
@@ -33,7 +34,7 @@ def clients_writes(message: bytes) -> Iterator[bytes]:
         end += NUMBER.size
         for _ in range(argc):
             end += NUMBER.size + NUMBER.unpack_from(message, end)[0]
-        if is_tagged:
+        if is_tagged and DISTRIBUTED not in message[start:end]:
             yield message[start:end]
 
 
