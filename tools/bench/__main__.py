@@ -42,6 +42,7 @@ from tools.bench import transactions as transaction_run
 from tools.bench import volume as volume_run
 from tools.bench import zones as zone_run
 from tools.bench.cells import BenchCommand, LoadSettings, Measurement
+from tools.bench.scaling_clients import WORKLOADS as SCALING_WORKLOADS
 from tools.bench.servers import NodeServer, RedisServer, Server, fill_keys, repository_root
 from tools.support.cluster import ROOT
 from tools.support.volume import unavailable
@@ -265,38 +266,43 @@ def zones(base: Path) -> None:
     type=click.IntRange(1),
     help="Repeat; default: 1, 2, 4 … up to the number of cores.",
 )
+@click.option(
+    "--cluster", "cluster_sizes", multiple=True, type=click.IntRange(1), help="Also three nodes of N workers."
+)
+@click.option("--load", "names", multiple=True, type=click.Choice([*SCALING_WORKLOADS]), help="Repeat; default: all.")
 @click.option("--rounds", default=3, show_default=True, type=click.IntRange(1))
 @click.option("--seconds", default=2.0, show_default=True, type=click.FloatRange(0.1), help="Per measurement.")
-@click.option("--keys", default=100_000, show_default=True, type=click.IntRange(1))
-@click.option("--connections", default=50, show_default=True, type=click.IntRange(1))
-@click.option("--threads", default=0, help="Threads of redis-benchmark (0: its plain single-threaded mode).")
+@click.option("--keys", default=100_000, show_default=True, type=click.IntRange(5))
+@click.option("--connections", default=50, show_default=True, type=click.IntRange(1), help="SQL takes at most 90.")
+@click.option("--threads", default=1, show_default=True, help="Client processes for each node.")
 @click.option("--tries", default=4, show_default=True, help="Attempts at a measurement that other load disturbs.")
 def scaling(
     base: Path,
     json_path: Path | None,
     worker_counts: tuple[int, ...],
+    cluster_sizes: tuple[int, ...],
+    names: tuple[str, ...],
     rounds: int,
-    seconds: float,
-    keys: int,
-    connections: int,
-    threads: int,
-    tries: int,
+    **settings: Any,
 ) -> None:
     """Measures throughput and CPU time per command by the number of workers, to choose that number for a host."""
     counts = sorted({*worker_counts}) or scaling_run.worker_counts(len(os.sched_getaffinity(0)))
-    load = LoadSettings(connections=connections, keys=keys, seconds=seconds, threads=threads, tries=tries)
-    facts, found = report.machine_facts(), []
-    nodes = [NodeServer(str(count), base / str(count), workers=count) for count in counts]
-    with running_servers(*nodes):
-        for node in nodes:
-            fill_keys(node.port, keys, load.value_bytes)
-        for one in scaling_run.measure(nodes, load, rounds):
-            print_progress(one)
-            found.append(one)
+    names = names or tuple(SCALING_WORKLOADS)
+    load = LoadSettings(**settings)
+    facts = report.machine_facts()
+    samples = []
+    with contextlib.ExitStack() as stack:
+        setups = [stack.enter_context(scaling_run.running_node(base, count)) for count in counts]
+        setups += [stack.enter_context(scaling_run.running_cluster(base, count)) for count in sorted({*cluster_sizes})]
+        for setup in setups:
+            scaling_run.prepare(setup, names, load)
+        for sample in scaling_run.measure(setups, names, load, rounds):
+            click.echo(sample)
+            samples.append(sample)
             if json_path:
-                report.write_json(json_path, {"facts": facts, "measurements": [*map(dataclasses.asdict, found)]})
+                report.write_json(json_path, {"facts": facts, "measurements": [*map(dataclasses.asdict, samples)]})
     report.print_facts(console, facts)
-    console.print(scaling_run.results_table(found))
+    console.print(scaling_run.results_table(samples))
 
 
 @main.command()

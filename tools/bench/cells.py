@@ -8,9 +8,12 @@ kept.
 from __future__ import annotations
 
 import csv
+import itertools
 import subprocess
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Protocol, TypeVar
 
 from tools.bench import proc
 from tools.bench.servers import Server
@@ -63,8 +66,14 @@ class Measurement:
     client_cpu_us: float
     foreign_percent: float
     tries: int
-    busiest_cpu_us: float = 0.0
-    """CPU time of the server's busiest process per command."""
+
+
+class Disturbable(Protocol):
+    @property
+    def foreign_percent(self) -> float: ...
+
+
+Measured = TypeVar("Measured", bound=Disturbable)
 
 
 def measure_command(
@@ -74,18 +83,26 @@ def measure_command(
     known = (server.name, cell.name)
     if known not in rates:
         rates[known] = estimate_rate(server, cell, load, CALIBRATION_REQUESTS * cell.pipeline)
-    best: Measurement | None = None
-    for attempt in range(1, load.tries + 1):
-        if load.tries > 1:
-            wait_for_idle_machine()
-        measured = measure_once(server, cell, load, round_number, rates[known], attempt)
+    attempts = itertools.count(1)
+
+    def measure() -> Measurement:
+        measured = measure_once(server, cell, load, round_number, rates[known], next(attempts))
         rates[known] = measured.rate
-        if best is None or measured.foreign_percent < best.foreign_percent:
-            best = measured
-        if best.foreign_percent <= FOREIGN_PERCENT_MAX:
+        return measured
+
+    return least_disturbed(measure, load.tries)
+
+
+def least_disturbed(measure: Callable[[], Measured], tries: int) -> Measured:
+    """Repeats a measurement while other processes disturb it, and returns the best attempt."""
+    attempts = []
+    for _ in range(tries):
+        if tries > 1:
+            wait_for_idle_machine()
+        attempts.append(measure())
+        if attempts[-1].foreign_percent <= FOREIGN_PERCENT_MAX:
             break
-    assert best is not None
-    return best
+    return min(attempts, key=lambda attempt: attempt.foreign_percent)
 
 
 def measure_once(
@@ -108,7 +125,6 @@ def measure_once(
         client_cpu_us=1e6 * used.client / requests,
         foreign_percent=used.foreign_percent,
         tries=attempt,
-        busiest_cpu_us=1e6 * proc.busiest_process_seconds(before, after) / requests,
     )
 
 

@@ -88,11 +88,14 @@ class MedianResult:
 
 
 @contextlib.contextmanager
-def running_nodes(directory: Path, workers: int = 1, checkout: Path = ROOT) -> Iterator[LocalCluster]:
+def running_nodes(
+    directory: Path, workers: int = 1, checkout: Path = ROOT, settings: dict[str, str] | None = None
+) -> Iterator[LocalCluster]:
     """Runs a local cluster, and yields it once each node leads its share of the groups."""
     directory.mkdir(parents=True)
     cluster = LocalCluster(str(directory), NODES, workers, free_ports(100 * (NODES + 1)) - 100, "mtls")
     cluster.checkout = str(checkout)
+    cluster.settings |= settings or {}
     try:
         cluster.up()
         deadline = time.monotonic() + READY_S

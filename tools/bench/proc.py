@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from tools.support import live
@@ -78,8 +78,6 @@ class CpuSample:
     """The ticks of this process and its reaped children (the clients), without running children (the servers)."""
     tree: int
     """The ticks of the measured servers' process trees, including their reaped children."""
-    by_process: dict[int, int] = field(default_factory=dict)
-    """The ticks of each living process of those trees."""
 
 
 def sample_cpu(*roots: int) -> CpuSample:
@@ -90,8 +88,7 @@ def sample_cpu(*roots: int) -> CpuSample:
     own = stats[os.getpid()]
     members = {pid for root in roots for pid in process_tree(root, stats)}
     tree = sum(stats[pid].cpu_ticks + stats[pid].reaped_ticks for pid in members)
-    by_process = {pid: stats[pid].cpu_ticks for pid in members}
-    return CpuSample(time.monotonic(), busy, steal, kernel, own.cpu_ticks + own.reaped_ticks, tree, by_process)
+    return CpuSample(time.monotonic(), busy, steal, kernel, own.cpu_ticks + own.reaped_ticks, tree)
 
 
 @dataclass(frozen=True)
@@ -110,12 +107,6 @@ def cpu_use_between(before: CpuSample, after: CpuSample) -> CpuUse:
     foreign = max(0, after.busy - before.busy - server - client - kernel + steal)
     elapsed = max(after.seconds - before.seconds, 1e-9)
     return CpuUse(server / TICKS_PER_S, client / TICKS_PER_S, 100.0 * foreign / TICKS_PER_S / elapsed / CORES)
-
-
-def busiest_process_seconds(before: CpuSample, after: CpuSample) -> float:
-    """The most CPU time that one process of the servers has spent between two samples."""
-    spent = (ticks - before.by_process.get(pid, 0) for pid, ticks in after.by_process.items())
-    return max(spent, default=0) / TICKS_PER_S
 
 
 def affinity(pid: int) -> list[int]:

@@ -152,6 +152,16 @@ class Load(contextlib.ExitStack):
             for client in self._answered_clients():
                 client.send()
 
+    def run_count(self, count: int) -> None:
+        """Completes so many transactions, and leaves none in flight."""
+        idle = [*self._clients.values()]
+        while count > 0:
+            for client in idle[:count]:
+                client.send()
+            count -= len(idle)
+            idle = self._answered_clients()
+        self.finish()
+
     def finish(self) -> None:
         while any(client.awaited_lines for client in self._clients.values()):
             self._answered_clients()
