@@ -684,6 +684,8 @@ static void time_out_pending_replies(nd_engine *e, conn *c, uint32_t now_ms)
             admission_lift_limit(e);
         if (!timeout_has_elapsed(s->start_ms, now_ms, e->waits.timeouts.command_ms))
             continue;
+        if (s->peer && s->write)
+            window_on_timeout(e, c, q);
         e->m->deadline_refusals++;
         nd_reply *r = &e->reply;
         r->len = 0;

@@ -9,6 +9,9 @@
  * A command that has waited for its key slot (turn/pipeline.h) may arrive after later ones, whose replies have used up the
  * window. When it is the client's oldest, its worker says so (TAKEN_OLDEST), and it passes the parked commands.
  *
+ * The client's worker times out no command while the client is slow to read. The serving worker cannot tell that from
+ * other reasons for a full window, so it is told when a write has timed out (TAKEN_TIMED_OUT), and drops it.
+ *
  * An operation of the ordered queue waits for the commands that have passed it, so their replies are acknowledged as they
  * arrive. They are small, as such commands return no data.
  *
@@ -29,14 +32,14 @@
 
 /* ---- at the client's worker ---- */
 
-static void queue_acknowledgement(nd_engine *e, uint32_t worker, const conn *c, uint32_t n)
+static void queue_acknowledgement(nd_engine *e, uint32_t worker, const conn *c, uint32_t n, uint32_t seq)
 {
     bytes *b = &e->backpressure[worker].taken;
     uint8_t *p = bytes_reserve(b, TAKEN_BYTES);
     put32(p, c->idx);
     put32(p + 4, c->origin.gen);
     put32(p + 8, n);
-    put32(p + 12, c->head);
+    put32(p + 12, seq);
     b->len += TAKEN_BYTES;
     e->tells = true;
 }
@@ -61,7 +64,7 @@ void window_acknowledge(nd_engine *e, conn *c)
     slot *oldest = c->head != c->tail ? conn_slot_at(c, c->head) : NULL;
     if (oldest && oldest->state == SLOT_PENDING && oldest->is_late && oldest->peer) {
         oldest->is_late = false;
-        queue_acknowledgement(e, oldest->peer - 1u, c, TAKEN_OLDEST);
+        queue_acknowledgement(e, oldest->peer - 1u, c, TAKEN_OLDEST, c->head);
     }
     if (!c->acknowledges)
         return;
@@ -69,8 +72,8 @@ void window_acknowledge(nd_engine *e, conn *c)
     for (uint32_t w = 0; w < e->cfg.workers; w++) {
         if (c->unacknowledged[w] < e->window / 4)
             continue;
-        queue_acknowledgement(e, w, c,
-                              c->unacknowledged[w] < TAKEN_OLDEST ? (uint32_t)c->unacknowledged[w] : TAKEN_OLDEST - 1);
+        const uint64_t n = c->unacknowledged[w] < TAKEN_TIMED_OUT ? c->unacknowledged[w] : TAKEN_TIMED_OUT - 1;
+        queue_acknowledgement(e, w, c, (uint32_t)n, 0);
         c->unacknowledged[w] = 0;
     }
 }
@@ -89,14 +92,19 @@ void window_on_client_gone(nd_engine *e, conn *c)
         if (s->state != SLOT_PENDING || s->peer == 0 || (told >> (s->peer - 1) & 1))
             continue;
         told |= 1ull << (s->peer - 1);
-        queue_acknowledgement(e, s->peer - 1u, c, TAKEN_GONE);
+        queue_acknowledgement(e, s->peer - 1u, c, TAKEN_GONE, 0);
     }
     free(c->unacknowledged);
 }
 
 void window_grant_room(nd_engine *e, const conn *c, uint32_t worker)
 {
-    queue_acknowledgement(e, worker, c, TAKEN_ROOM);
+    queue_acknowledgement(e, worker, c, TAKEN_ROOM, 0);
+}
+
+void window_on_timeout(nd_engine *e, const conn *c, uint32_t seq)
+{
+    queue_acknowledgement(e, conn_slot_at(c, seq)->peer - 1u, c, TAKEN_TIMED_OUT, seq);
 }
 
 bool window_is_stuck(const nd_engine *e, const conn *c)
@@ -115,10 +123,20 @@ bool window_is_stuck(const nd_engine *e, const conn *c)
 
 /* ---- at the worker that serves it ---- */
 
+static uint32_t parked_seq(const origin *from, size_t at) { return get32(from->parked.p + at + QUEUED_HEADER + 8); }
+
+/* Returns the position of that command, or parked.len. */
+static size_t find_parked(const origin *from, uint32_t seq)
+{
+    size_t at = from->parked_at;
+    while (at < from->parked.len && parked_seq(from, at) != seq)
+        at += QUEUED_HEADER + get32(from->parked.p + at);
+    return at;
+}
+
 static bool is_oldest(const origin *from, size_t at)
 {
-    return from->has_oldest && at < from->parked.len &&
-           get32(from->parked.p + at + QUEUED_HEADER + 8) == from->oldest_seq;
+    return from->has_oldest && at < from->parked.len && parked_seq(from, at) == from->oldest_seq;
 }
 
 static bool waits_for_reader(const nd_engine *e, const origin *from)
@@ -140,15 +158,22 @@ static void mark_waiting_for_reader(const nd_engine *e, origin *from)
         put32(from->parked.p + from->parked_at + 4, PARKED_UNREAD);
 }
 
-/* Drops the commands that have waited for the disk beyond their deadline: their own worker has answered them, and the
- * client has gone on. As in expire_slots, the time of those that waited for the client to read begins now. */
-static void drop_timed_out_commands(const nd_engine *e, origin *from)
+/* The time of commands that have waited for the client to read begins anew, with a progress notice due. */
+static void end_wait_for_reader(const nd_engine *e, origin *from)
 {
     uint8_t *p = from->parked.p;
-    const uint32_t now_ms = parking_timestamp_ms(e);
+    const uint32_t since_ms = (parking_timestamp_ms(e) - e->waits.timeouts.notice_ms - 2) | 1;
     if (from->parked_at < from->parked.len && get32(p + from->parked_at + 4) == PARKED_UNREAD)
         for (size_t at = from->parked_at; at < from->parked.len; at += QUEUED_HEADER + get32(p + at))
-            put32(p + at + 4, now_ms);
+            put32(p + at + 4, since_ms);
+}
+
+/* Drops the commands that have waited for the disk beyond their deadline: their own worker has answered them, and the
+ * client has gone on. */
+static void drop_timed_out_commands(const nd_engine *e, origin *from)
+{
+    const uint8_t *p = from->parked.p;
+    const uint32_t now_ms = parking_timestamp_ms(e);
     const bool fetched = from->fetch.rounds > 0;
     while (fetched && from->parked_at < from->parked.len &&
            now_ms - get32(p + from->parked_at + 4) >= e->waits.timeouts.command_ms) {
@@ -196,9 +221,7 @@ void window_reopen(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *fro
 /* Moves the client's oldest command to the front, if it is parked. A reply that was withheld is asked for again later. */
 static void move_oldest_to_front(const nd_engine *e, origin *from)
 {
-    size_t at = from->parked_at;
-    while (at < from->parked.len && !is_oldest(from, at))
-        at += QUEUED_HEADER + get32(from->parked.p + at);
+    const size_t at = find_parked(from, from->oldest_seq);
     if (at == from->parked_at || at == from->parked.len)
         return;
     MARK("window-lets-oldest-pass");
@@ -219,7 +242,10 @@ const uint8_t *window_unpark(const nd_engine *e, origin *from, size_t *n)
 {
     if (from->has_oldest && waits_for_reader(e, from))
         move_oldest_to_front(e, from);
-    mark_waiting_for_reader(e, from);
+    if (from->waiting || is_window_open(e, from))
+        end_wait_for_reader(e, from);
+    else
+        mark_waiting_for_reader(e, from);
     if (is_window_open(e, from))
         drop_timed_out_commands(e, from);
     if (from->parked_at == from->parked.len) {
@@ -254,6 +280,22 @@ void window_renew_queued_command(nd_engine *e, uint32_t worker, uint8_t *header,
     uint32_t start_ms = get32(header + 4);
     progress_renew(e, &to, &start_ms, moved_ms);
     put32(header + 4, start_ms);
+}
+
+void window_drop_parked_command(origin *from, uint32_t seq)
+{
+    const size_t at = find_parked(from, seq);
+    if (at == from->parked.len)
+        return;
+    uint8_t *front = from->parked.p + from->parked_at;
+    const bool waits_for_client = get32(front + 4) == PARKED_UNREAD;
+    const size_t size = QUEUED_HEADER + get32(from->parked.p + at);
+    memmove(front + size, front, at - from->parked_at);
+    from->parked_at += size;
+    if (from->parked_at == from->parked.len)
+        from->parked.len = from->parked_at = 0;
+    else if (waits_for_client)
+        put32(front + size + 4, PARKED_UNREAD);
 }
 
 void window_requeue_parked(origin *from, size_t n) { from->parked_at -= QUEUED_HEADER + n; }

@@ -4,7 +4,7 @@
  *
  *   COMMANDS  u32 conn, u32 gen, u32 seq, u8 resp, u8 1 = TLS | 2 = patient, u16 command id, u16 vShard, u16 dest.stale, u32 argc, argc × {u32 length, bytes}
  *   REPLIES   u32 conn, u32 gen, u32 seq, u32 length, u8 reply_room, bytes; with ROOM_WANTED, only the reply's u32 size
- *   TAKEN     the replies that a client took, or that it has gone (window.h)
+ *   TAKEN     the replies that a client took, or what has become of it and its commands (window.h)
  *
  * The request id of COMMANDS is the time of its first command, in ms. conn, gen and seq come back as they were sent.
  * A command sent to a process that died is answered UNKNOWN when it was a write (it may or may not have been logged)
@@ -421,14 +421,14 @@ static bool submit_for_client(nd_engine *e, origin *from, const nd_cmdrow *row, 
     return from->room != ROOM_WANTED;
 }
 
-/* A ring is a queue like any other (clients/progress.h). Restarts the deadline of a write that may go on to another
- * node, or returns false if its client may have got UNKNOWN already. */
-static bool renew_after_ring(nd_engine *e, uint32_t sent_ms, uint32_t vshard, const dest *to)
+/* Call when a write leaves the ring or a queue of this file (clients/progress.h). Restarts its deadline if it may go on to
+ * another node, or returns false if its client may have got UNKNOWN already. */
+static bool renew_after_wait(nd_engine *e, uint32_t since_ms, uint32_t vshard, const dest *to)
 {
     if (!replicated_group_of(e, vshard))
         return true;
-    progress_renew(e, to, &sent_ms, progress_now_ms(e));
-    return !progress_is_overdue(e, to, sent_ms);
+    progress_renew(e, to, &since_ms, progress_now_ms(e));
+    return !progress_is_overdue(e, to, since_ms);
 }
 
 /* Handles the command at data[*at..n), and advances *at. Returns false if it is malformed. */
@@ -454,8 +454,8 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
         return false;
     origin *from = past == NEW ? find_or_add_peer_client(e, worker, to.conn, to.gen) : find_client_origin(e, &to);
     const bool is_step = is_transaction_step(e, row, &to);
-    if (past == NEW && !is_step && (row->flags & ND_CMD_WRITE) &&
-        !renew_after_ring(e, e->peers[worker].received_ms, vshard, &to)) {
+    const uint32_t since_ms = past == NEW ? e->peers[worker].received_ms : queued_since_ms(q);
+    if (!is_step && (row->flags & ND_CMD_WRITE) && !renew_after_wait(e, since_ms, vshard, &to)) {
         deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
         return true;
     }
@@ -504,7 +504,7 @@ static void serve_waiting_commands(nd_engine *e, uint32_t worker)
         p->waiting_at += QUEUED_HEADER + n;
         p->waiting_n--;
         e->pending--;
-        if ((uint32_t)(e->now_us / 1000) - get32(q + 4) < e->waits.timeouts.command_ms)
+        if ((uint32_t)(e->now_us / 1000) - queued_since_ms(q + QUEUED_HEADER) < e->waits.timeouts.command_ms)
             ND_ASSERT(handle_command(e, worker, q + QUEUED_HEADER, n, &at, WAITED));
         if (from)
             window_reopen(e, worker, get32(q + QUEUED_HEADER), from);
@@ -572,7 +572,9 @@ static bool handle_acknowledgement(nd_engine *e, uint32_t worker, const nd_ring_
         from->room = ROOM_GRANTED;
     if (n == TAKEN_GONE)
         window_drop_parked(from);
-    if (n == TAKEN_OLDEST) {
+    if (n == TAKEN_TIMED_OUT) {
+        window_drop_parked_command(from, get32(q + 12));
+    } else if (n == TAKEN_OLDEST) {
         from->has_oldest = true;
         from->oldest_seq = get32(q + 12);
     } else {

@@ -7,7 +7,9 @@
 #include "channels/pubsub.h"
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
+#include "clients/backpressure.h"
 #include "clients/progress.h"
+#include "clients/window.h"
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/refusal.h"
@@ -610,24 +612,47 @@ static void check_deadlines_after(worker *w, client *one, uint32_t ms)
     client_io(one);
 }
 
-/* The key's worker is starting or lacks CPU time, so it reads its ring late. */
-static void a_write_that_waited_in_a_ring_is_not_passed_on_after_unknown(uint32_t waited_ms)
+/* Returns the client's state at the second worker, where earlier commands seem to have used up its window. */
+static origin *close_window(worker *ws, client *one)
+{
+    say(one, "SET", key_of(1, 0), "0", 1);
+    while (!ws[1].engine->m->commands_served_for_peers || ws[0].engine->conns[0]->writing) {
+        client_io(one);
+        turn(&ws[0], 1);
+        turn(&ws[1], 1);
+    }
+    origin *from = &ws[1].engine->backpressure[0].origins[0];
+    from->promised = ws[1].engine->window + 1;
+    return from;
+}
+
+/* The key's worker parks the write. Or it is starting or lacks CPU time, so it reads its ring late. */
+static void a_write_that_waited_is_not_passed_on_after_unknown(uint32_t waited_ms, bool is_parked)
 {
     worker ws[WORKERS];
     nd_remote_out out;
     start_both(ws);
     nd_engine *late = ws[1].engine;
+    client one = connect_to(&ws[0]);
+    origin *from = is_parked ? close_window(ws, &one) : NULL;
     for (uint32_t group = GROUPS / WORKERS; group < GROUPS; group++) {
         nd_engine_set_replicated(late, group, 1);
         nd_engine_set_role(late, group, 0, 0, 1, 2);
     }
-    client one = connect_to(&ws[0]);
     say(&one, "SET", key_of(1, 0), "1", 1);
-    while (!ws[0].engine->m->commands_forwarded) {
+    while (!ws[0].engine->conns[0] || !ws[0].engine->conns[0]->writing) {
         client_io(&one);
         turn(&ws[0], 0);
     }
+    if (is_parked)
+        turn(&ws[1], 1);
     check_deadlines_after(&ws[0], &one, waited_ms);
+    if (is_parked) {
+        ND_ASSERT(from->parked.len);
+        turn(&ws[1], 1);
+        from->promised = 0;
+        window_reopen(late, 0, 0, from);
+    }
     turn(&ws[1], 1);
     check_deadlines_after(&ws[0], &one, 0);
     check_deadlines_after(&ws[0], &one, 3000);
@@ -641,8 +666,10 @@ static void a_write_that_waited_in_a_ring_is_not_passed_on_after_unknown(uint32_
 
 int main(void)
 {
-    a_write_that_waited_in_a_ring_is_not_passed_on_after_unknown(5000);
-    a_write_that_waited_in_a_ring_is_not_passed_on_after_unknown(2000);
+    for (int is_parked = 0; is_parked < 2; is_parked++) {
+        a_write_that_waited_is_not_passed_on_after_unknown(2000, is_parked);
+        a_write_that_waited_is_not_passed_on_after_unknown(5000, is_parked);
+    }
     a_damaged_leader_leaves_the_reply_to_its_successor("GET n\r\n", "$-1\r\n");
     a_damaged_leader_leaves_the_reply_to_its_successor("INCR n\r\n", ":1\r\n");
     a_command_does_not_wait_for_replies_from_an_earlier_term();

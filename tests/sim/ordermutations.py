@@ -44,9 +44,9 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         (("csrc/turn/pipeline_batches.c", "conn_resume(e, c);", "(void)c;"),),
     ),
     "ring-restarts-a-deadline": Mutation(
-        "a write that has waited in a ring beyond its deadline still goes to its leader",
+        "a write that has waited in a ring or at its worker beyond its deadline still goes to its leader",
         ("order-deadlines",),
-        (("csrc/peers/peer.c", "return !progress_is_overdue(e, to, sent_ms);", "return true;"),),
+        (("csrc/peers/peer.c", "return !progress_is_overdue(e, to, since_ms);", "return true;"),),
     ),
     "oldest-command-stays-parked": Mutation(
         "a command that has waited for its slot is parked behind the replies that wait for it",
