@@ -260,6 +260,7 @@ class Raft(State):
         progress = self.peers.get(peer)
         if progress is not None:
             progress.restart(now_us)
+            replication.probe_before_snapshot(self, now_us, progress)
             progress.reachable = True
             self.sends_due = self.changed = True
 

@@ -249,13 +249,17 @@ def _resend_to_follower(state: State, now_us: Micros, peer: Progress) -> None:
         return
     peer.retry_us = min(2 * peer.retry_us, state.config.election_max_us)
     state.sends_due = state.changed = True
-    if peer.flow is SNAPSHOT:  # its responses may have been lost, so check that it still needs a snapshot
-        peer.become_probe(now_us)
-        peer.next = max(peer.next, state.log.mark_index + 1)
-    elif peer.next <= state.log.mark_index:
-        peer.become_probe(now_us)
+    if peer.flow is SNAPSHOT or peer.next <= state.log.mark_index:
+        probe_before_snapshot(state, now_us, peer)
     else:
         _repeat_without_entries(state, now_us, peer)
+
+
+def probe_before_snapshot(state: State, now_us: Micros, peer: Progress) -> None:
+    """Probes a follower whose state is not known, at an entry that the log still has. Its responses may have been lost,
+    so that it needs no snapshot. Or it has lost its replica, which only an append creates again."""
+    peer.become_probe(now_us)
+    peer.next = max(peer.next, state.log.mark_index + 1)
 
 
 def _repeat_without_entries(state: State, now_us: Micros, peer: Progress) -> None:

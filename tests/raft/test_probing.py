@@ -44,6 +44,44 @@ def test_a_follower_that_returns_to_a_new_leader_needs_no_snapshot() -> None:
     assert not wanted and group[1].commit == group[2].commit
 
 
+@pytest.mark.parametrize("waits_for_snapshot", [False, True])
+def test_a_restarted_follower_answers_an_append_before_it_gets_a_snapshot(waits_for_snapshot: bool) -> None:
+    """A node that has lost its data starts a replica only for an append, so it would ignore the snapshot's offer."""
+    group, wanted = Group(3), []
+    group.elect(1)
+    group.crash(3)
+    for i in range(5):
+        group.propose(1, f"a{i}")
+        group.settle()
+    compact(group, 1)
+    if waits_for_snapshot:
+        group.restart(3)
+        group.settle()
+        group.crash(3)
+    group.on_ready = lambda node, ready: wanted.extend(ready.snapshots)
+    group.restart(3)
+    group.flush()
+    assert not wanted and [type(m) for m in group.network if m.receiver == 3] == [AppendEntries]
+    group.settle()
+    assert [request.node for request in wanted] == [3]
+
+
+def test_an_unanswered_probe_is_repeated_although_its_entries_are_compacted() -> None:
+    group, wanted = Group(3), []
+    group.elect(1)
+    group.crash(3)
+    group[1].peer_restarted(group.now_us, NodeNumber(3))
+    for i in range(5):
+        group.propose(1, f"a{i}")
+        group.settle()
+    compact(group, 1)
+    group.on_ready = lambda node, ready: wanted.extend(ready.snapshots)
+    group.now_us += 300 * MS
+    group[1].tick(group.now_us)
+    group.flush()
+    assert not wanted and group[1].peers[NodeNumber(3)].next == group[1].log.mark_index + 1
+
+
 @pytest.mark.parametrize("probing", [False, True])
 @pytest.mark.parametrize("lost", [False, True])
 def test_entries_are_sent_again_only_if_they_were_lost(probing: bool, lost: bool) -> None:
