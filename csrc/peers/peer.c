@@ -36,6 +36,7 @@
 #include "clients/window.h"
 #include "engine/disturb.h"
 #include "engine/entry.h"
+#include "groups/queues/deferred.h"
 #include "groups/queues/parking.h"
 #include "groups/requests/request.h"
 #include "groups/coordinator/coordinator.h"
@@ -421,16 +422,6 @@ static bool submit_for_client(nd_engine *e, origin *from, const nd_cmdrow *row, 
     return from->room != ROOM_WANTED;
 }
 
-/* Call when a write leaves the ring or a queue of this file (clients/progress.h). Restarts its deadline if it may go on to
- * another node, or returns false if its client may have got UNKNOWN already. */
-static bool renew_after_wait(nd_engine *e, uint32_t since_ms, uint32_t vshard, const dest *to)
-{
-    if (!replicated_group_of(e, vshard))
-        return true;
-    progress_renew(e, to, &since_ms, progress_now_ms(e));
-    return !progress_is_overdue(e, to, since_ms);
-}
-
 /* Handles the command at data[*at..n), and advances *at. Returns false if it is malformed. */
 static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, size_t n, size_t *at, enum past past)
 {
@@ -455,10 +446,9 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     origin *from = past == NEW ? find_or_add_peer_client(e, worker, to.conn, to.gen) : find_client_origin(e, &to);
     const bool is_step = is_transaction_step(e, row, &to);
     const uint32_t since_ms = past == NEW ? e->peers[worker].received_ms : queued_since_ms(q);
-    if (!is_step && (row->flags & ND_CMD_WRITE) && !renew_after_wait(e, since_ms, vshard, &to)) {
-        deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
+    const bool may_be_forwarded = !is_step && (row->flags & ND_CMD_WRITE) && replicated_group_of(e, vshard);
+    if (may_be_forwarded && !request_may_leave_queue(e, row, vshard, &to, since_ms)) /* a ring is a queue too */
         return true;
-    }
     if (park_if_needed(e, from, past, q, (size_t)(data + *at - q))) {
         if (from->has_oldest && from->oldest_seq == to.seq)
             window_reopen(e, worker, to.conn, from);

@@ -12,6 +12,7 @@
 #include "clients/window.h"
 #include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/queues/deferred.h"
 #include "groups/refusal.h"
 
 /* The nodes share no log here, so the tests of lost replies are those of a cluster without receipts. */
@@ -664,8 +665,32 @@ static void a_write_that_waited_is_not_passed_on_after_unknown(uint32_t waited_m
     end_both(ws);
 }
 
+/* No notice can restart the deadline of a write that has waited for a lock or the disk for nearly as long. */
+static void a_deferred_write_is_not_passed_on_near_its_deadline(uint32_t left_ms, bool is_passed_on)
+{
+    worker ws[WORKERS];
+    nd_remote_out out;
+    start_both(ws);
+    nd_engine *e = ws[0].engine;
+    const nd_arg argv[] = {{(const uint8_t *)"incr", 4}, {(const uint8_t *)"b", 1}};
+    const dest to = {.conn = CONN_CALL, .gen = e->life, .src = SRC_LOCAL, .resp = 2, .patient = true};
+    const uint32_t vshard = nd_vshard_of_key(&argv[1]);
+    nd_engine_set_replicated(e, group_number_of_vshard(e, vshard), 1);
+    nd_engine_set_role(e, group_number_of_vshard(e, vshard), 0, 0, 1, 2);
+    nd_engine_set_remote_connected(e, 2, 1);
+    turn(ws, 1);
+    deferred_cmd *write = deferred_new(e, &(vshard_request){nd_cmdtab_find(ws->tab, argv, 2), vshard, 2, argv, &to});
+    now_us += 1000 * (uint64_t)(e->cfg.deadline_ms - left_ms);
+    turn(ws, 1);
+    deferred_resubmit_command(e, write);
+    ND_ASSERT(nd_engine_next_outgoing_message(e, &out) == is_passed_on);
+    end_both(ws);
+}
+
 int main(void)
 {
+    a_deferred_write_is_not_passed_on_near_its_deadline(1000, true);
+    a_deferred_write_is_not_passed_on_near_its_deadline(100, false);
     for (int is_parked = 0; is_parked < 2; is_parked++) {
         a_write_that_waited_is_not_passed_on_after_unknown(2000, is_parked);
         a_write_that_waited_is_not_passed_on_after_unknown(5000, is_parked);

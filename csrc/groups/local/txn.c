@@ -13,6 +13,7 @@
 #include "groups/log/trailer.h"
 #include "groups/coordinator/fan_out.h"
 #include "groups/coordinator/intake.h"
+#include "groups/queues/deferred.h"
 #include "groups/queues/forward.h"
 #include "groups/queues/questions.h"
 #include "groups/rows/run.h"
@@ -567,7 +568,9 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
             txn_refuse_or_distribute(e, t, error);
             finish_txn(e, t);
         } else if (away) {
-            defer_or_forward(e, t, t->away);
+            const uint32_t vshard = t->locked != ND_VSHARD_NONE ? t->locked : t->away;
+            if (request_may_leave_queue(e, e->exec_row, vshard, &t->to, t->start_ms))
+                defer_or_forward(e, t, t->away);
             finish_txn(e, t);
         } else if (!watches_are_unchanged(e, &t->ask, entry_time_next(e, stamp))) {
             reply_watch_failed(e, &t->to);

@@ -20,6 +20,7 @@
 #include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
+#include "groups/queues/deferred.h"
 #include "groups/queues/forward_queue.h"
 #include "groups/queues/older_nodes.h"
 #include "groups/queues/questions.h"
@@ -109,10 +110,10 @@ static void submit_locally(nd_engine *e, const vshard_request *req, origin *from
 static void submit_dequeued(nd_engine *e, forward_cmd *k)
 {
     e->went_on = true;
-    progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
     vshard_request req;
     nd_arg *argv = request_load(&k->req, &req);
-    submit_locally(e, &req, find_client_origin(e, &k->req.to));
+    if (request_may_leave_queue(e, req.row, req.vshard, req.to, k->start_ms))
+        submit_locally(e, &req, find_client_origin(e, &k->req.to));
     free(argv);
     free(k);
 }
@@ -184,14 +185,12 @@ static remote *next_hop(nd_engine *e, const group *g)
     return NULL;
 }
 
-static void refuse_command_outdated_by_split(nd_engine *e, group *g, forward_cmd *k)
+static forward_cmd *remove_command(nd_engine *e, group *g, forward_cmd *k)
 {
     forward_cmd *before = NULL;
     for (forward_cmd *x = g->away.first; x != k; x = x->next)
         before = x;
-    forward_queue_remove(e, g, before, k);
-    split_refuse_outdated_command(e, g, &k->req.to);
-    free(k);
+    return forward_queue_remove(e, g, before, k);
 }
 
 /* ---- commands whose replies will not come ---- */
@@ -286,10 +285,16 @@ static void send_queued_commands(nd_engine *e, group *g, remote *r)
         next = k->next;
         if (k->state != FORWARD_QUEUED)
             continue;
-        if (split_outdates_command(g, k->req.row, &k->req.to))
-            refuse_command_outdated_by_split(e, g, k);
-        else
+        if (split_outdates_command(g, k->req.row, &k->req.to)) {
+            split_refuse_outdated_command(e, g, &remove_command(e, g, k)->req.to);
+            free(k);
+        } else if (is_write(k) && !k->is_step && progress_is_overdue(e, &k->req.to, k->start_ms)) {
+            deliver_error(e, &remove_command(e, g, k)->req.to,
+                          e->texts[ND_TEXT_TRYAGAIN]); /* this worker was stalled */
+            free(k);
+        } else {
             send_command(e, g, r, k);
+        }
     }
     a->unsent = NULL;
 }
