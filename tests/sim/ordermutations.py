@@ -46,7 +46,7 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     "ring-restarts-a-deadline": Mutation(
         "a write that has waited in a ring or at its worker beyond its deadline still goes to its leader",
         ("order-deadlines",),
-        (("csrc/peers/peer.c", "if (may_be_forwarded && !request_may", "if (false && may_be_forwarded && !request_may"),),
+        (("csrc/peers/peer.c", "if (may_be_forwarded &&", "if (false && may_be_forwarded &&"),),
     ),
     "oldest-command-stays-parked": Mutation(
         "a command that has waited for its slot is parked behind the replies that wait for it",
