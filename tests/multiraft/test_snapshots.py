@@ -200,7 +200,9 @@ def test_no_snapshot_is_cut_for_a_member_that_has_no_lane(cluster: Stored) -> No
     third.multi.compacted({GROUP: (third.committed[GROUP], leader.multi.raft(GROUP).term)})
     assert leader.multi.transfer(cluster.now_us, GROUP, third.node) is None
     cluster.until(lambda: cluster.leader(GROUP) == third.node)
+    third.multi.raft(GROUP).reachable(cluster.now_us, behind.node)  # as after a rejection, the next append is due
     third.multi.raft(GROUP).peers[behind.node].next = 1
+    third.multi._mark_busy(GROUP)
     third.turns.clear()
     cluster.run(10_000_000)
     assert third.multi.raft(GROUP).peers[behind.node].flow is ReplicationMode.SNAPSHOT
