@@ -146,10 +146,11 @@ def _format(call: Call) -> Node:
 
 def _type_name(call: Call) -> Node:
     value, kind = call.arguments[0], call.kinds[0]
-    known = type_named(kind.or_text.base)
-    title = value.get(TYPE_TITLE) or (known and known.title)
-    if "literal" in value and kind == UNTYPED and not isinstance(value["literal"]["text"], Placeholder):
-        title = "unknown"
+    known = type_named((kind if call.rewriter.is_stored else kind.or_text).base)
+    title = known and known.title
+    if not call.rewriter.is_stored:  # a stored expression may rely on the names that it has always got
+        is_untyped = kind == UNTYPED and "literal" in value and not isinstance(value["literal"]["text"], Placeholder)
+        title = "unknown" if is_untyped else value.get(TYPE_TITLE) or title
     name = string_node(title + "[]" * bool(kind.dimensions)) if title else call.node
     return cast_to(name, TEXT) | {TYPE_TITLE: "regtype"}
 
