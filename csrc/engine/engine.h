@@ -190,8 +190,9 @@ struct nd_engine {
     uint32_t halted_n;                   /* groups that are halted; almost always none */
     uint32_t shared_n;                   /* groups with members elsewhere */
     uint64_t tail_bytes;
-    remote *remotes;                  /* array of REMOTES_MAX */
-    const struct nd_carrier *carrier; /* the transport of their lanes, or NULL */
+    uint32_t unapplied_locks[ND_VSHARDS]; /* the lock requests in this worker's batches, by vShard */
+    remote *remotes;                      /* array of REMOTES_MAX */
+    const struct nd_carrier *carrier;     /* the transport of their lanes, or NULL */
     uint32_t remotes_n;
     uint64_t last_tag; /* of the commands forwarded to other nodes; it counts up from a random number */
     uint32_t member;   /* this worker's member id in replicated groups; 0 = none yet */

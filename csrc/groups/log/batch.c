@@ -131,6 +131,8 @@ op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origin *from
     op *o = &b->ops[b->n_ops++];
     *o = (op){.to = *req->to, .is_counted = from != NULL, .vshard = (uint16_t)req->vshard, .row = req->row};
     e->pending++;
+    if (o->row == e->lock_row)
+        e->unapplied_locks[o->vshard]++;
     if (from) {
         from->pending++;
         from->vshards |= 1ull << (req->vshard & 63);
@@ -265,6 +267,8 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
 void release_pending_op(nd_engine *e, const op *o)
 {
     e->pending--;
+    if (o->row == e->lock_row)
+        e->unapplied_locks[o->vshard]--;
     if (!o->is_counted)
         return;
     origin *from = find_client_origin(e, &o->to);

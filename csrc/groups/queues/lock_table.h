@@ -21,7 +21,7 @@ typedef struct vshard_lock { /* the in-memory lock state of one vShard */
         STATE_LOCKING,
         STATE_LOCKED,
         STATE_UNLOCKING
-    } state; /* LOCKING and UNLOCKING last until the log entry is applied */
+    } state; /* LOCKING and UNLOCKING last until the log entry, and any further lock request, is applied */
     /* If the lock was requested while the vShard was free: the group's stamp + 1. As long as the group has that stamp,
      * the request is not in the log. Otherwise 0. */
     uint64_t unlogged;

@@ -530,15 +530,14 @@ void locks_list_rows_for_prefetch(nd_engine *e, const batch *b, nd_prefetch_list
     }
 }
 
-/* Updates the in-memory lock state from the stored lock `held`, after a lock or unlock entry of `tx` was applied. Does
- * nothing unless `tx` is the latest transaction to request the lock. An earlier transaction may still hold the lock, if
- * the log refused the entry that releases it. */
-static void sync_lock_state(nd_engine *e, uint32_t vshard, const nd_tx *tx, const nd_lock *held)
+/* Call when a lock request or slice has been applied. The stored lock `held` becomes the in-memory state, unless a lock
+ * request is still on its way and may open it. Requests are repeated, refused and overtaken, so any of them may. */
+static void sync_lock_state(nd_engine *e, uint32_t vshard, const nd_lock *held)
 {
     vshard_lock *v = &e->locks->v[vshard];
-    if (!e->locks->terms[group_number_of_vshard(e, vshard)] || v->state == STATE_UNLOCKED || nd_tx_cmp(&v->tx, tx) != 0)
+    if (!e->locks->terms[group_number_of_vshard(e, vshard)] || e->unapplied_locks[vshard])
         return;
-    if (held->open && nd_tx_cmp(&held->last, tx) != 0)
+    if (held->open && (v->state == STATE_UNLOCKED || nd_tx_cmp(&held->last, &v->tx) != 0))
         adopt_stored_lock(v, held);
     v->covered = v->keys;
     set_lock_state(e, vshard, held->open ? STATE_LOCKED : STATE_UNLOCKED);
@@ -555,8 +554,7 @@ static void apply_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
     if (e->fatal || !nd_tx_decode(&argv[1], &tx))
         return;
     const bool is_open = held.open && nd_tx_cmp(&held.last, &tx) == 0;
-    if (e->locks->v[vshard].state == STATE_LOCKING)
-        sync_lock_state(e, vshard, &tx, &held);
+    sync_lock_state(e, vshard, &held);
     if (reply->discard)
         return;
     const txn_request watched = {.watches = watches};
@@ -599,7 +597,7 @@ static void apply_txn_writes_and_unlock(nd_engine *e, uint32_t vshard, const nd_
     nd_lock held = {0};
     if (!ended)
         held = read_stored_lock(e, vshard);
-    sync_lock_state(e, vshard, &tx, &held);
+    sync_lock_state(e, vshard, &held);
 }
 
 void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
@@ -631,6 +629,7 @@ void locks_tick(nd_engine *e)
             e->now_us - c->since_us < ND_HOLD_MS * 1000ull)
             continue;
         c->since_us = e->now_us;
-        coordinator_query_outcome(e, v, &c->tx);
+        const nd_lock held = read_stored_lock(e, v); /* the latest request may be waiting for an earlier holder */
+        coordinator_query_outcome(e, v, held.open ? &held.last : &c->tx);
     }
 }
