@@ -418,6 +418,14 @@ int nd_ringset_next(nd_ringset *set, uint32_t *number, nd_ring_msg *msg)
     return 0;
 }
 
+int nd_ringset_has_unread(const nd_ringset *set)
+{
+    for (uint32_t i = 0; i < set->n; i++)
+        if (i != set->self && nd_ring_has_unread(&set->peers[i].rx))
+            return 1;
+    return 0;
+}
+
 /* ---- sleeping and waking ---- */
 
 static int has_pending_work(nd_ringset *set)

@@ -55,6 +55,7 @@ int nd_ringset_publish_all(nd_ringset *set);
  * fenced until that process or this one restarts. The caller should exit, since nothing else would end the requests in
  * flight. */
 int nd_ringset_next(nd_ringset *set, uint32_t *peer, nd_ring_msg *msg);
+int nd_ringset_has_unread(const nd_ringset *set); /* 1 = nd_ringset_next has something to do */
 /* Prepares to sleep. Returns 1 if the caller may wait for its eventfd, or 0 if there is new work. */
 int nd_ringset_sleep(nd_ringset *set);
 /* Call after waiting and before reading, so that peers stop signalling. `rung`: the eventfd was readable, and is

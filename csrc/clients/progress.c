@@ -7,6 +7,14 @@
 
 #define NOTICE_INTERVAL_MS_MAX 250 /* notices also keep the coordinator from repeating its requests */
 
+void progress_send(nd_engine *e, const dest *to, uint8_t notice)
+{
+    const bool is_clients_write = !(to->src & SRC_REMOTE) && to->start_ms;
+    if (is_clients_write && !progress_is_overdue(e, to, to->start_ms))
+        renewals_record(&e->renewals, to, (uint32_t)progress_start_ms(e, notice));
+    deliver_reply(e, to, &notice, 1);
+}
+
 bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms)
 {
     const uint64_t now_ms = progress_now_ms(e);

@@ -24,7 +24,7 @@ static inline bool is_progress_notice(const uint8_t *p, size_t n)
 {
     return n == 1 && (p[0] == PROGRESS_MADE || p[0] == PROGRESS_SLOW);
 }
-static inline void progress_send(nd_engine *e, const dest *to, uint8_t notice) { deliver_reply(e, to, &notice, 1); }
+void progress_send(nd_engine *e, const dest *to, uint8_t notice);
 /* Returns the time from which the deadline counts after this notice. It may be in the future. */
 static inline uint64_t progress_start_ms(const nd_engine *e, uint8_t notice)
 {
@@ -36,6 +36,13 @@ static inline bool timeout_has_elapsed(uint32_t start_ms, uint32_t now_ms, uint3
     return serial_distance(now_ms, start_ms) >= (int32_t)ms;
 }
 static inline uint64_t progress_now_ms(const nd_engine *e) { return e->now_us / 1000; }
+/* Returns a time as dest.start_ms has it, which is never 0. */
+static inline uint32_t progress_dest_start_ms(uint32_t start_ms) { return start_ms ? start_ms : UINT32_MAX; }
+/* Returns when the deadline of a client's write began at the client's worker, or `otherwise_ms` for other requests. */
+static inline uint32_t progress_client_start_ms(const nd_engine *e, const dest *to, uint32_t otherwise_ms)
+{
+    return to->src & SRC_REMOTE || !to->start_ms ? otherwise_ms : renewals_start_ms(&e->renewals, to);
+}
 /* Restarts a wait that began at *start_ms, in a queue that last moved at moved_ms, if a notice is due. Returns true if
  * so, and the caller must send it. A wait beyond the deadline sets e->waits.backlog.has_overdue. */
 bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms);
@@ -45,11 +52,13 @@ static inline void progress_renew(nd_engine *e, const dest *to, uint32_t *start_
         progress_send(e, to, PROGRESS_MADE);
 }
 /* Whether a client of this node may have got UNKNOWN for a command that has waited since start_ms. Its next read must
- * settle the outcome, so the command must not go to another leader. A sender on another node decides that itself. */
+ * settle the outcome, so the command must not go to another leader. A sender on another node decides that itself.
+ * For a client's write, only the notices that were sent in time count, whatever its queues think. */
 static inline bool progress_is_overdue(const nd_engine *e, const dest *to, uint32_t start_ms)
 {
     return !(to->src & SRC_REMOTE) &&
-           timeout_has_elapsed(start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.last_notice_ms);
+           timeout_has_elapsed(progress_client_start_ms(e, to, start_ms), (uint32_t)progress_now_ms(e),
+                               e->waits.timeouts.last_notice_ms);
 }
 /* Takes a notice for a command of this worker's own clients or calls. */
 void progress_restart_deadline(nd_engine *e, const dest *to, uint8_t notice);

@@ -176,7 +176,7 @@ static void drop_timed_out_commands(const nd_engine *e, origin *from)
     const uint32_t now_ms = parking_timestamp_ms(e);
     const bool fetched = from->fetch.rounds > 0;
     while (fetched && from->parked_at < from->parked.len &&
-           now_ms - get32(p + from->parked_at + 4) >= e->waits.timeouts.command_ms) {
+           timeout_has_elapsed(get32(p + from->parked_at + 4), now_ms, e->waits.timeouts.command_ms)) {
         from->parked_at += QUEUED_HEADER + get32(p + from->parked_at);
         from->fetch = (fetch_progress){0};
     }
@@ -197,13 +197,13 @@ void window_reserve_for_command(nd_engine *e, const nd_cmdrow *row, uint32_t vsh
     }
 }
 
-bool window_park_if_full(const nd_engine *e, origin *from, const uint8_t *p, size_t n)
+bool window_park_if_full(const nd_engine *e, origin *from, const uint8_t *p, size_t n, uint32_t start_ms)
 {
     if (from->parked.len == 0 && is_window_open(e, from))
         return false;
     uint8_t *to = bytes_reserve(&from->parked, QUEUED_HEADER + n);
     put32(to, (uint32_t)n);
-    put32(to + 4, parking_timestamp_ms(e));
+    put32(to + 4, start_ms | 1);
     memcpy(to + QUEUED_HEADER, p, n);
     from->parked.len += QUEUED_HEADER + n;
     mark_waiting_for_reader(e, from);

@@ -27,8 +27,8 @@ bool window_is_stuck(const nd_engine *e, const conn *c); /* whether its unread o
 /* These run at the serving worker; window_reserve_for_command runs at both. */
 void window_reserve_for_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                                 origin *from); /* reserves room for a reply that is built at the commit */
-bool window_park_if_full(const nd_engine *e, origin *from, const uint8_t *p,
-                         size_t n); /* returns true if it parked the command */
+/* Returns true if it parked the command, whose deadline began at start_ms. */
+bool window_park_if_full(const nd_engine *e, origin *from, const uint8_t *p, size_t n, uint32_t start_ms);
 void window_reopen(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *from); /* resumes it if it has room */
 const uint8_t *window_unpark(const nd_engine *e, origin *from, size_t *n); /* returns the next command, or NULL */
 void window_requeue_parked(origin *from, size_t n);                        /* undoes the last window_unpark */

@@ -13,6 +13,7 @@
 #include "commands/cmd.h"
 #include "engine/dest.h"
 #include "engine/read_size.h"
+#include "engine/renewals.h"
 #include "engine/waits.h"
 #include "store/store.h"
 #include "wal/wal.h"
@@ -146,7 +147,9 @@ struct nd_engine {
     nd_cmdtab *tab;
     nd_metrics *m;
     nd_ringset *rings;
-    nd_shm *pacing_shm; /* groups/engines/pacing.h */
+    uint64_t rings_drained_us;    /* when the rings were last read to their end */
+    uint32_t polls_since_drained; /* of the rings */
+    nd_shm *pacing_shm;           /* groups/engines/pacing.h */
     nd_routing_table *page;
     int epoll_fd;
     struct turn_events *polled; /* NULL unless a turn/wake.h waits in that set */
@@ -210,6 +213,7 @@ struct nd_engine {
     uint32_t recs_n;
     backpressure *backpressure; /* by worker number */
     peer *peers;                /* by worker number */
+    renewals renewals;
     call *calls;
     uint32_t calls_n, calls_cap;
     call_done *done;

@@ -52,6 +52,7 @@
 #define BUFFER_KEEP 1048576           /* a larger buffer is freed when it is empty */
 #define MESSAGES_PER_POLL 256
 #define MESSAGES_FOR_ORDER 65536 /* messages per poll for a worker that must drain its rings */
+#define CATCH_UP_POLLS_MAX 64    /* rings that are never empty suspend the deadlines for so many polls */
 #define INBOX_BYTES_MAX 16777216 /* bytes of published messages to collect before delivering them */
 
 static uint8_t *extend_buffer(bytes *b, size_t n)
@@ -336,10 +337,11 @@ bool peers_flush(nd_engine *e)
 /* ---- receiving ---- */
 
 /* Queues a command until there is room to run it. */
-static void queue_waiting_command(nd_engine *e, uint32_t worker, origin *from, const uint8_t *bytes_, size_t n)
+static void queue_waiting_command(nd_engine *e, uint32_t worker, origin *from, const uint8_t *bytes_, size_t n,
+                                  uint32_t start_ms)
 {
     peer *p = &e->peers[worker];
-    uint32_t head[2] = {(uint32_t)n, (uint32_t)(e->now_us / 1000)};
+    uint32_t head[2] = {(uint32_t)n, start_ms};
     uint8_t *q = extend_buffer(&p->waiting, QUEUED_HEADER + n);
     memcpy(q, head, QUEUED_HEADER);
     memcpy(q + QUEUED_HEADER, bytes_, n);
@@ -362,9 +364,11 @@ enum past { NEW, WAITED, PARKED }; /* a command is new, has waited for room, or 
 
 /* Returns true if the command is parked until its client has read more. Commands that waited for room are older than
  * parked ones, and new ones come after both. */
-static bool park_if_needed(const nd_engine *e, origin *from, enum past past, const uint8_t *p, size_t n)
+static bool park_if_needed(const nd_engine *e, origin *from, enum past past, const uint8_t *p, size_t n,
+                           uint32_t start_ms)
 {
-    return from && past != PARKED && (past == WAITED || from->waiting == 0) && window_park_if_full(e, from, p, n);
+    return from && past != PARKED && (past == WAITED || from->waiting == 0) &&
+           window_park_if_full(e, from, p, n, start_ms);
 }
 
 /* Prefetches for the client's next commands. */
@@ -399,12 +403,13 @@ static bool must_wait_for_disk(nd_engine *e, origin *from, const nd_cmdrow *row,
 }
 
 /* Parks a command that was about to run, ahead of its client's later ones. */
-static void park_as_first(const nd_engine *e, origin *from, enum past past, const uint8_t *p, size_t n)
+static void park_as_first(const nd_engine *e, origin *from, enum past past, const uint8_t *p, size_t n,
+                          uint32_t start_ms)
 {
     if (past == PARKED) /* otherwise nothing of this client is parked */
         window_requeue_parked(from, n);
     else
-        ND_ASSERT(window_park_if_full(e, from, p, n));
+        ND_ASSERT(window_park_if_full(e, from, p, n, start_ms));
 }
 
 /* Submits a client's command, whose arguments are in e->argv. Returns false if its reply was withheld. */
@@ -447,9 +452,13 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     const bool is_step = is_transaction_step(e, row, &to);
     const uint32_t since_ms = past == NEW ? e->peers[worker].received_ms : queued_since_ms(q);
     const bool may_be_forwarded = !is_step && (row->flags & ND_CMD_WRITE) && replicated_group_of(e, vshard);
+    if (may_be_forwarded && !(to.conn & CONN_CALL))
+        to.start_ms = progress_dest_start_ms(since_ms);
     if (may_be_forwarded && !request_may_leave_queue(e, row, vshard, &to, since_ms)) /* a ring is a queue too */
         return true;
-    if (park_if_needed(e, from, past, q, (size_t)(data + *at - q))) {
+    const uint32_t start_ms = progress_client_start_ms(e, &to, (uint32_t)progress_now_ms(e));
+    const size_t size = (size_t)(data + *at - q);
+    if (park_if_needed(e, from, past, q, size, start_ms)) {
         if (from->has_oldest && from->oldest_seq == to.seq)
             window_reopen(e, worker, to.conn, from);
         return true;
@@ -460,11 +469,11 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
         return true;
     }
     if (!is_step && past != WAITED && must_queue_command(e, &e->peers[worker], from, row)) {
-        queue_waiting_command(e, worker, from, q, (size_t)(data + *at - q));
+        queue_waiting_command(e, worker, from, q, size, start_ms);
         return true;
     }
     if (__builtin_expect(e->probes, 0) && from && must_wait_for_disk(e, from, row, vshard, argc, &to)) {
-        park_as_first(e, from, past, q, (size_t)(data + *at - q));
+        park_as_first(e, from, past, q, size, start_ms);
         return true;
     }
     e->m->commands_served_for_peers++;
@@ -472,7 +481,7 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     if (vshard < e->vshard_first || vshard > e->vshard_last)
         deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]); /* the sender's routes were stale */
     else if (from && !submit_for_client(e, from, row, vshard, argc, &to))
-        park_as_first(e, from, past, q, (size_t)(data + *at - q));
+        park_as_first(e, from, past, q, size, start_ms);
     else if (!from && !parking_delays_command(e, &(vshard_request){row, vshard, argc, e->argv, &to}, NULL, NULL))
         submit(e, &(vshard_request){row, vshard, argc, e->argv, &to}, NULL);
     const uint64_t took_ns = DISTURBS("window-parks") ? COST_NS_MAX : e->busy_ns - busy_ns;
@@ -494,7 +503,8 @@ static void serve_waiting_commands(nd_engine *e, uint32_t worker)
         p->waiting_at += QUEUED_HEADER + n;
         p->waiting_n--;
         e->pending--;
-        if ((uint32_t)(e->now_us / 1000) - queued_since_ms(q + QUEUED_HEADER) < e->waits.timeouts.command_ms)
+        if (!timeout_has_elapsed(queued_since_ms(q + QUEUED_HEADER), (uint32_t)progress_now_ms(e),
+                                 e->waits.timeouts.command_ms))
             ND_ASSERT(handle_command(e, worker, q + QUEUED_HEADER, n, &at, WAITED));
         if (from)
             window_reopen(e, worker, get32(q + QUEUED_HEADER), from);
@@ -660,10 +670,14 @@ static void read_rings(nd_engine *e)
     uint32_t from;
     const uint32_t most = may_receive_notifications(e) ? MESSAGES_FOR_ORDER : MESSAGES_PER_POLL;
     pubsub_begin_buffering_messages(e->pubsub);
+    e->polls_since_drained++;
     for (uint32_t i = 0; i < most && e->pubsub->inbox.messages.len < INBOX_BYTES_MAX && !e->fatal; i++) {
         const int rc = nd_ringset_next(e->rings, &from, &msg);
-        if (rc == 0)
+        if (rc == 0) {
+            e->rings_drained_us = e->now_us;
+            e->polls_since_drained = 0;
             break;
+        }
         if (rc < 0)
             e->fatal = rc;
         else if (from > 0)
@@ -672,6 +686,13 @@ static void read_rings(nd_engine *e)
             access_queue_control_message(e, &msg);
     }
     pubsub_deliver_inbox(e);
+}
+
+bool peers_may_have_unread_notices(const nd_engine *e)
+{
+    const uint64_t margin_us = 1000ull * (e->waits.timeouts.command_ms - e->waits.timeouts.last_notice_ms);
+    return e->rings && e->now_us > e->rings_drained_us + margin_us && e->polls_since_drained < CATCH_UP_POLLS_MAX &&
+           nd_ringset_has_unread(e->rings);
 }
 
 void peers_read_preceding_messages(nd_engine *e)

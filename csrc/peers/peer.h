@@ -26,6 +26,9 @@ bool peers_have_unsent_commands(const nd_engine *e);
 void peers_send(nd_engine *e);  /* puts all output for other workers into the rings, and wakes them */
 bool peers_flush(nd_engine *e); /* sends and prepares to sleep; returns true if there is new work, so poll again */
 void peers_report_progress(nd_engine *e); /* for the other workers' commands that wait here (clients/progress.h) */
+/* Whether a notice that was sent in time may still be in a ring, as after a stall. Its sender counts on a new deadline, so
+ * no command may time out yet. */
+bool peers_may_have_unread_notices(const nd_engine *e);
 /* Call it between reading a client's bytes and running them: takes in the messages and invalidations that precede them. */
 void peers_read_preceding_messages(nd_engine *e);
 void peers_free(nd_engine *e);

@@ -369,6 +369,7 @@ void nd_engine_free(nd_engine *e)
     costs_free(e);
     databases_free(e);
     peers_free(e);
+    renewals_free(&e->renewals);
     backpressure_free(e);
     access_free(e);
     coordinator_free(e);

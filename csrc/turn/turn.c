@@ -145,8 +145,10 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
 {
     e->now_us = now_us;
     uint32_t now_ms = (uint32_t)(now_us / 1000);
-    const bool catches_up = now_us < e->script->catch_up_us; /* replies that came during a long command are unread */
+    /* Replies that came during a long command or a stall are unread. */
+    const bool catches_up = now_us < e->script->catch_up_us || peers_may_have_unread_notices(e);
     cpu_lag_update(e);
+    renewals_forget_before(&e->renewals, now_ms - e->waits.timeouts.command_ms);
     backlog_begin_tick(e);
     remotes_observe_lanes(e);
     batches_report_progress(e);

@@ -665,6 +665,74 @@ static void a_write_that_waited_is_not_passed_on_after_unknown(uint32_t waited_m
     end_both(ws);
 }
 
+/* The client's worker was stalled, and checks its deadlines before it has read its ring. */
+static void an_unread_notice_defers_the_deadline(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    nd_engine *own = ws[0].engine, *other = ws[1].engine;
+    const uint64_t deadline_us = 1000ull * own->cfg.deadline_ms;
+    client one = connect_to(&ws[0]);
+    for (uint32_t group = GROUPS / WORKERS; group < GROUPS; group++) {
+        nd_engine_set_replicated(other, group, 1);
+        nd_engine_set_role(other, group, 0, 0, 1, 2);
+    }
+    say(&one, "SET", key_of(1, 0), "1", 1);
+    while (!other->m->commands_served_for_peers) {
+        client_io(&one);
+        turn(&ws[0], 1);
+        turn(&ws[1], 1);
+    }
+    now_us += deadline_us / 2;
+    turn(&ws[1], 1);
+    for (uint32_t group = GROUPS / WORKERS; group < GROUPS; group++)
+        nd_engine_set_role(other, group, 0, 0, 2, 3); /* an election is progress */
+    ND_ASSERT(nd_engine_check_timeouts(other, now_us) >= 0);
+    now_us += deadline_us / 2;
+    ND_ASSERT(nd_engine_check_timeouts(own, now_us) >= 0);
+    check_deadlines_after(&ws[0], &one, 0);
+    ND_ASSERT(own->m->deadline_refusals == 0);
+    check_deadlines_after(&ws[0], &one, own->cfg.deadline_ms);
+    ND_ASSERT(own->m->deadline_refusals == 1);
+    client_end(&one);
+    end_both(ws);
+}
+
+static void follow_connected_leader(nd_engine *e, uint32_t vshard)
+{
+    nd_engine_set_replicated(e, group_number_of_vshard(e, vshard), 1);
+    nd_engine_set_role(e, group_number_of_vshard(e, vshard), 0, 0, 1, 2);
+    nd_engine_set_remote_connected(e, 2, 1);
+}
+
+/* The write has waited in queues that each began a deadline of their own. Only a notice in time moves the client's. */
+static void a_write_keeps_its_deadline_between_queues(uint32_t notice_ms, bool is_passed_on)
+{
+    worker ws[WORKERS];
+    nd_remote_out out;
+    start_both(ws);
+    nd_engine *e = ws[0].engine;
+    const nd_arg argv[] = {{(const uint8_t *)"incr", 4}, {(const uint8_t *)"b", 1}};
+    const uint32_t vshard = nd_vshard_of_key(&argv[1]);
+    dest to = {.src = SRC_LOCAL, .resp = 2, .patient = true, .start_ms = (uint32_t)(now_us / 1000)};
+    follow_connected_leader(e, vshard);
+    now_us += 1000ull * notice_ms;
+    turn(ws, 1);
+    for (to.seq = 100; to.seq > 0; to.seq--)
+        progress_send(e, &to, PROGRESS_MADE);
+    now_us += 1000ull * (e->cfg.deadline_ms - notice_ms);
+    ND_ASSERT(nd_engine_check_timeouts(e, now_us) >= 0);
+    const nd_cmdrow *row = nd_cmdtab_find(ws->tab, argv, 2);
+    forward_enqueue(e, vshard_group(e, vshard), &(vshard_request){row, vshard, 2, argv, &to});
+    ND_ASSERT(!nd_engine_next_outgoing_message(e, &out));
+    to.seq = 100;
+    forward_enqueue(e, vshard_group(e, vshard), &(vshard_request){row, vshard, 2, argv, &to});
+    ND_ASSERT(nd_engine_next_outgoing_message(e, &out) == is_passed_on);
+    now_us += 2000ull * e->cfg.deadline_ms;
+    ND_ASSERT(nd_engine_check_timeouts(e, now_us) >= 0 && !e->renewals.entries);
+    end_both(ws);
+}
+
 /* No notice can restart the deadline of a write that has waited for a lock or the disk for nearly as long. */
 static void a_deferred_write_is_not_passed_on_near_its_deadline(uint32_t left_ms, bool is_passed_on)
 {
@@ -675,9 +743,7 @@ static void a_deferred_write_is_not_passed_on_near_its_deadline(uint32_t left_ms
     const nd_arg argv[] = {{(const uint8_t *)"incr", 4}, {(const uint8_t *)"b", 1}};
     const dest to = {.conn = CONN_CALL, .gen = e->life, .src = SRC_LOCAL, .resp = 2, .patient = true};
     const uint32_t vshard = nd_vshard_of_key(&argv[1]);
-    nd_engine_set_replicated(e, group_number_of_vshard(e, vshard), 1);
-    nd_engine_set_role(e, group_number_of_vshard(e, vshard), 0, 0, 1, 2);
-    nd_engine_set_remote_connected(e, 2, 1);
+    follow_connected_leader(e, vshard);
     turn(ws, 1);
     deferred_cmd *write = deferred_new(e, &(vshard_request){nd_cmdtab_find(ws->tab, argv, 2), vshard, 2, argv, &to});
     now_us += 1000 * (uint64_t)(e->cfg.deadline_ms - left_ms);
@@ -689,6 +755,9 @@ static void a_deferred_write_is_not_passed_on_near_its_deadline(uint32_t left_ms
 
 int main(void)
 {
+    a_write_keeps_its_deadline_between_queues(2000, true);
+    a_write_keeps_its_deadline_between_queues(3900, false);
+    an_unread_notice_defers_the_deadline();
     a_deferred_write_is_not_passed_on_near_its_deadline(1000, true);
     a_deferred_write_is_not_passed_on_near_its_deadline(100, false);
     for (int is_parked = 0; is_parked < 2; is_parked++) {

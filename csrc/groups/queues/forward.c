@@ -175,7 +175,7 @@ static remote *next_hop(nd_engine *e, const group *g)
         return NULL; /* it is handing over, and may keep the group */
     if (leader && leader->up)
         return takes_commands(leader) ? leader : NULL;
-    if (!g->leader && now_ms - g->away.first->start_ms < ASK_OTHERS_MS)
+    if (!g->leader && !timeout_has_elapsed(g->away.first->start_ms, now_ms, ASK_OTHERS_MS))
         return NULL; /* most likely no leader has been elected yet */
     for (uint32_t i = 0; i < e->remotes_n; i++) {
         remote *r = &e->remotes[(now_ms / ASK_OTHERS_MS + i) % e->remotes_n];

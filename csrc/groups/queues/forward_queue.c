@@ -41,7 +41,8 @@ forward_cmd *forward_queue_copy(nd_engine *e, const vshard_request *req)
 {
     forward_cmd *k = request_store(e, req, offsetof(forward_cmd, req));
     if (k) {
-        k->start_ms = (uint32_t)progress_now_ms(e);
+        k->start_ms = progress_client_start_ms(e, req->to, (uint32_t)progress_now_ms(e));
+        progress_renew(e, req->to, &k->start_ms, progress_now_ms(e));
         k->is_step = is_step(e, req);
     }
     return k;
