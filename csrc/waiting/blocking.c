@@ -4,8 +4,8 @@
  *
  *   LINE   u8 what (WAIT_QUEUE_JOIN …), u8 type, u16 vShard, u32 conn, u32 gen, u32 number of the key in its command,
  *          u64 when the client came, u32 length of the key, u32 length of the group's name, key, name
- *   READY  u32 conn, u32 gen, u32 number of the key, u8 1 = answers JOIN, u8 WAKE_…;
- *          or the first three, u8 TELLS_END, u8 0, and a stream_end
+ *   READY  u32 conn, u32 gen, u32 number of the key, u8 1 = answers JOIN, u8 WAKE_…, u64 when the client came;
+ *          or the same with TELLS_END in place of the 1, and then a stream_id
  */
 #include "waiting/blocking.h"
 
@@ -28,7 +28,7 @@
 #include "waiting/wait_queue.h"
 
 #define LINE_BYTES 32
-#define READY_BYTES 14
+#define READY_BYTES 22
 #define TELLS_END 2
 #define RECHECKS_MAX 16 /* most earlier keys that are tried when a later key wakes a command */
 #define NO_LEADER_ERROR "-CLUSTERDOWN Hash slot not served"
@@ -41,11 +41,6 @@ enum {            /* the state of a key */
        READY = 2,
        RECHECK = 3 /* not known to have an element, but worth a try for a poll or because a later key is READY */
 };
-
-typedef struct stream_end {
-    uint64_t since_us; /* when the client blocked */
-    stream_id last;
-} stream_end;
 
 struct waiting {
     uint32_t conn, heap_at; /* heap_at is NO_HEAP if it has no timeout, or has timed out */
@@ -64,6 +59,7 @@ struct waiting {
     bool consumed;    /* some part has entries that the group will not deliver again */
     /* The first pass reads each stream by a command of its own, and merges the results into one reply. */
     uint32_t unseen; /* streams that the first pass has yet to read */
+    bool *was_read;  /* by key; a key may be woken twice, so wake-ups do not decide what the first pass reads */
     list together;   /* the keys of the attempt under way, if it reads several streams */
     uint32_t parts_n;
     bytes parts;
@@ -133,6 +129,7 @@ static void append_ready_message(nd_engine *e, const waiter *w, uint8_t answers,
     put32(p + 8, w->number);
     p[12] = answers;
     p[13] = wake;
+    put64(p + 14, w->since_us);
     b->len += READY_BYTES;
 }
 
@@ -147,25 +144,24 @@ void blocking_notify_waiter(nd_engine *e, const waiter *w, bool answers, uint8_t
     append_ready_message(e, w, answers, wake);
 }
 
-/* Replaces the "$" of key `number`, unless the id is meant for an earlier command of the client. */
-static void resolve_last_id(conn *c, uint32_t number, const stream_end *end)
+/* Replaces the "$" of key `number`. */
+static void resolve_last_id(conn *c, uint32_t number, stream_id last)
 {
     char text[STREAM_ID_CHARS];
-    if (c->waiting->since_us != end->since_us || !has_special_id(c, number, '$') || c->waiting->tries)
+    if (!has_special_id(c, number, '$') || c->waiting->tries)
         return;
-    const size_t n = stream_id_print(text, end->last);
+    const size_t n = stream_id_print(text, last);
     set_resolved_id(c, number, text, n);
 }
 
 void blocking_notify_last_id(nd_engine *e, const waiter *w, stream_id last)
 {
-    const stream_end end = {w->since_us, last};
     if (w->src == SRC_LOCAL) {
-        resolve_last_id(find_blocked_conn(e, w->conn, w->gen), w->number, &end);
+        resolve_last_id(find_blocked_conn(e, w->conn, w->gen), w->number, last);
         return;
     }
     append_ready_message(e, w, TELLS_END, WAKE_NONE);
-    bytes_add(&e->blocking->peers[w->src - 1].ready, &end, sizeof end);
+    bytes_add(&e->blocking->peers[w->src - 1].ready, &last, sizeof last);
 }
 
 /* ---- the client's command ---- */
@@ -293,13 +289,18 @@ static void stop_waiting(nd_engine *e, conn *c, const char *error)
     conn_complete_slot(e, c, seq, e->reply.buf, e->reply.len);
 }
 
-/* Whether some key is READY, and so will be tried in this turn. */
-static bool has_ready_key(const waiting *w) { return memchr(w->state, READY, w->end - w->first) != NULL; }
+/* Whether some key is READY or unread, and so will be tried in this turn. */
+static bool has_ready_key(const waiting *w) { return w->unseen || memchr(w->state, READY, w->end - w->first); }
+
+static bool should_try_key(const waiting *w, uint32_t i)
+{
+    return w->unseen ? !w->was_read[i - w->first] : w->state[i - w->first] >= READY;
+}
 
 /* Makes a polling command try all its keys again, and schedules the next try. */
 static void poll_keys(nd_engine *e, waiting *w)
 {
-    const bool rests = !w->unseen && !w->tries && !has_ready_key(w);
+    const bool rests = !w->tries && !has_ready_key(w);
     for (uint32_t i = w->first; rests && i < w->end; i++)
         record_key_readiness(e, e->conns[w->conn], i, false, WAKE_READY);
     w->until_us = e->now_us + POLL_US < w->polls_until_us ? e->now_us + POLL_US : w->polls_until_us;
@@ -464,6 +465,8 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
                    .over = waits.once,
                    .once = waits.once,
                    .unseen = streams ? waits.end - waits.first : 0};
+    w->was_read = streams ? calloc(w->unseen, sizeof *w->was_read) : NULL;
+    ND_ASSERT(w->was_read || !streams);
     conn_save_command(c, argv, argc);
     c->waiting = w;
     c->solo = SOLO_BLOCKS;
@@ -503,6 +506,7 @@ void blocking_end(nd_engine *e, conn *c)
     e->blocking->in_first_pass -= w->unseen > 0;
     free(w->parts.p);
     free(w->ids);
+    free(w->was_read);
     free(w->together.v);
     free(w);
     free(c->py_argv);
@@ -546,6 +550,7 @@ static bool collect_stream_reply(nd_engine *e, conn *c, const uint8_t **p, size_
     waiting *w = c->waiting;
     const bool error = **p == '-', id = !error && has_special_id(c, w->tried, '$'),
                nothing = id || is_nil_reply(*p, *n);
+    w->was_read[w->tried - w->first] = true;
     e->blocking->in_first_pass -= --w->unseen == 0;
     update_blocked_metric(e);
     if (id)
@@ -562,7 +567,6 @@ static bool collect_stream_reply(nd_engine *e, conn *c, const uint8_t **p, size_
     }
     if (w->unseen || (!w->parts_n && !w->over)) {
         w->tries = false;
-        /* Ask for new wake-ups only after the first pass, so that no stream is in the reply twice. */
         for (uint32_t i = w->first; !w->unseen && i < w->end; i++)
             send_queue_operation(e, c, WAIT_QUEUE_RETRY, i);
         list_push(&e->blocking->ready, c->idx);
@@ -621,8 +625,11 @@ bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     if (!w)
         return false;
     const bool blocked = w->type == WAIT_QUEUE_STREAM && !w->unseen; /* XREAD stays blocked if its key changes type */
-    if (w->unseen && collect_stream_replies(e, c, p, n))
+    if (w->unseen && collect_stream_replies(e, c, p, n)) {
+        if (w->unseen && DISTURBS("blocked-client-asks-again"))
+            ask_again(e, c, w->tried);
         return true;
+    }
     const bool pops = !(w->type & WAIT_QUEUE_STREAM);
     /* An attempt may find that the group has no leader at all. The client then waits for one, but not for a repair. */
     const bool has_no_leader =
@@ -669,8 +676,8 @@ static void read_ready_streams_together(nd_engine *e, conn *c)
 {
     waiting *w = c->waiting;
     bytes commands = {0};
-    for (uint32_t i = w->first, argc; i < w->end && w->together.n < w->unseen && w->together.n < ND_VSHARDS; i++) {
-        if (w->state[i - w->first] != READY)
+    for (uint32_t i = w->first, argc; i < w->end && w->together.n < ND_VSHARDS; i++) {
+        if (!should_try_key(w, i))
             continue;
         nd_arg *argv = arguments_for_key(c, i, &argc);
         log_encode(&commands, w->row->id, (uint16_t)nd_vshard_of_key(&c->py_argv[i]), argv, argc);
@@ -743,12 +750,12 @@ static void try_first_ready_key(nd_engine *e, conn *c)
     }
     if (w->asked)
         return;
-    if (w->consumed && w->unseen > 1 && has_ready_key(w) && conn_forwards_commands(e, c)) {
+    if (w->consumed && w->unseen > 1 && conn_forwards_commands(e, c)) {
         read_ready_streams_together(e, c);
         return;
     }
     for (uint32_t i = w->first; i < w->end; i++) {
-        if (w->state[i - w->first] < READY)
+        if (!should_try_key(w, i))
             continue;
         w->is_recheck = w->state[i - w->first] == RECHECK;
         w->state[i - w->first] = QUIET;
@@ -823,15 +830,16 @@ static bool receive_queue_operations(nd_engine *e, uint32_t worker, const uint8_
 static bool receive_wakeups(nd_engine *e, const uint8_t *p, size_t n)
 {
     for (size_t size; n >= READY_BYTES; p += size, n -= size) {
-        size = READY_BYTES + (p[12] == TELLS_END ? sizeof(stream_end) : 0);
+        size = READY_BYTES + (p[12] == TELLS_END ? sizeof(stream_id) : 0);
         if (n < size)
             return false;
         conn *c = find_blocked_conn(e, get32(p), get32(p + 4));
         uint32_t number = get32(p + 8);
-        if (!c || number < c->waiting->first || number >= c->waiting->end)
+        const bool is_for_earlier_command = !c || c->waiting->since_us != get64(p + 14);
+        if (is_for_earlier_command || number < c->waiting->first || number >= c->waiting->end)
             continue;
         if (p[12] == TELLS_END)
-            resolve_last_id(c, number, memcpy(&(stream_end){0}, p + READY_BYTES, sizeof(stream_end)));
+            resolve_last_id(c, number, *(stream_id *)memcpy(&(stream_id){0}, p + READY_BYTES, sizeof(stream_id)));
         else
             record_key_readiness(e, c, number, p[12], p[13]);
         if (!p[12] && c->waiting->type != WAIT_QUEUE_STREAM) /* peers_flush sends this turn's commands first */

@@ -1,7 +1,7 @@
 """Scripted histories of a simulated cluster, for rules that the random runs reach seldom or never."""
 
-from collections.abc import Callable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import Any
 
 import pytest
@@ -24,9 +24,9 @@ STEP_US = 100_000  # enough for any message to arrive, and too short for an elec
 class Scene:
     """Three nodes, and a client at `sender`, which is a follower in GROUP."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, keys: Sequence[str] = ()) -> None:
         self.cluster = cluster
-        cluster.vshards = [0]
+        cluster.vshards = sorted({0, *(vshard_of_slot(slot(key.encode())) for key in keys)})
         cluster.start()
         self.leader = self.until(lambda: cluster.leader(GROUP))
         self.sender, self.third = (host for host in cluster.hosts(GROUP) if host is not self.leader)
@@ -183,8 +183,7 @@ def test_a_blocking_pop_waits_for_the_transaction_that_has_locked_its_list() -> 
     """Its client may already have seen the transaction's write in the other group."""
     spec = replace(SPEC, cluster=replace(SPEC.cluster, groups=2))
     flag, jobs = names("key", 2, 2)
-    with closing(Cluster(World(1), spec)) as cluster, closing(Scene(cluster)) as scene:
-        cluster.vshards.append(vshard_of_slot(slot(jobs.encode())))
+    with closing(Cluster(World(1), spec)) as cluster, closing(Scene(cluster, [jobs])) as scene:
         leader = scene.until(lambda: cluster.leader(GROUP + 1))
         with closing(Link(scene.sender.address)) as producer:
             producer.send(("MULTI",), ("SET", flag, 1), ("RPUSH", jobs, "a"), ("EXEC",))
@@ -195,3 +194,46 @@ def test_a_blocking_pop_waits_for_the_transaction_that_has_locked_its_list() -> 
             scene.step(2 * STEP_US)
             cluster.network.release(cluster.network.into(leader.node))
             assert scene.replies(1) == [[jobs.encode(), b"a"]]
+
+
+@contextmanager
+def scene_with_two_workers(*keys: str) -> Iterator[Scene]:
+    """Each worker has one group."""
+    spec = replace(SPEC, cluster=replace(SPEC.cluster, groups=2, workers=2))
+    with closing(Cluster(World(1), spec)) as cluster, closing(Scene(cluster, keys)) as scene:
+        scene.until(lambda: cluster.leader(GROUP + 1))
+        yield scene
+
+
+def restart_second_worker_during_attempt(scene: Scene, *command: str | int) -> None:
+    """The command's attempt in GROUP waits for a lease, and ends while the sender's other worker is dead."""
+    network, leader = scene.cluster.network, scene.leader
+    network.hold(network.into(leader.node))  # only Raft's messages
+    scene.until(lambda: not leader.machine.core(GROUP).lease_valid(leader.now()))
+    scene.send(*command)
+    second_worker = scene.cluster.process(scene.sender.node, 1)
+    second_worker.die()
+    scene.step()
+    network.release(network.into(leader.node))
+    scene.step(10 * STEP_US)
+    second_worker.start()
+
+
+def test_a_blocking_pop_waits_for_the_restarted_worker_of_another_key() -> None:
+    empty, jobs = names("key", 2, 2)
+    with scene_with_two_workers(empty, jobs) as scene:
+        scene.send("RPUSH", jobs, "a")
+        assert scene.replies(1) == [1]
+        restart_second_worker_during_attempt(scene, "BLPOP", empty, jobs, "0.01")
+        assert scene.replies(1) == [[jobs.encode(), b"a"]]
+
+
+def test_a_stream_is_read_once_although_its_worker_restarts() -> None:
+    slow, restarted, last = names("key", 3, 2)
+    streams = (restarted, slow, last)
+    with scene_with_two_workers(*streams) as scene:
+        for stream in streams:
+            scene.send("XADD", stream, "1-1", "name", "value")
+        assert scene.replies(3) == [b"1-1"] * 3
+        restart_second_worker_during_attempt(scene, "XREAD", "BLOCK", 0, "STREAMS", *streams, 0, 0, 0)
+        assert [stream.decode() for stream, _ in scene.replies(1)[0]] == list(streams)
