@@ -193,19 +193,38 @@ static void commands_that_the_log_returns_keep_their_order(void)
 /* Of more than it may hold the tail drops the oldest, and only what is applied here. */
 static void the_tail_is_bounded(void)
 {
-    static uint8_t payload[LARGE];
+    static uint8_t payload[LARGE - 1024]; /* the rest is for the overhead */
     worker ws[WORKERS];
     start_both(ws);
     lead(&ws[0], 0, 1);
     uint64_t n = 2 * gather_bytes_max / LARGE;
     for (uint64_t i = 1; i <= 2 * n; i++)
-        nd_engine_cache_entry(ws[0].engine, 0, i, 1, ND_WAL_NOOP, payload, LARGE);
+        nd_engine_cache_entry(ws[0].engine, 0, i, 1, ND_WAL_NOOP, payload, sizeof payload);
     ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, 0) == 1);
     apply(&ws[0], 0, 1, 2 * n);
-    nd_engine_cache_entry(ws[0].engine, 0, 2 * n + 1, 1, ND_WAL_NOOP, payload, LARGE);
+    nd_engine_cache_entry(ws[0].engine, 0, 2 * n + 1, 1, ND_WAL_NOOP, payload, sizeof payload);
     ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, 0) == n + 2);
     ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 1, n + 2) == 0);
-    ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 2, n + 3) == 2 * (LARGE + 8));
+    ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 2, n + 3) == 2 * (sizeof payload + 8));
+    end_both(ws);
+}
+
+static void the_ring_counts_towards_the_bound_and_shrinks(void)
+{
+    static uint8_t payload[LARGE];
+    worker ws[WORKERS];
+    start_both(ws);
+    lead(&ws[0], 0, 1);
+    nd_engine *e = ws[0].engine;
+    const log_tail *tail = &e->groups[0].tail;
+    const uint64_t small = 10000, large = 2 * gather_bytes_max / LARGE;
+    for (uint64_t i = 1; i <= small; i++)
+        nd_engine_cache_entry(e, 0, i, 1, ND_WAL_NOOP, payload, 8);
+    ND_ASSERT(e->tail_bytes > small * 8 + tail->cap * sizeof *tail->v);
+    apply(&ws[0], 0, 1, small);
+    for (uint64_t i = 1; i <= large; i++)
+        nd_engine_cache_entry(e, 0, small + i, 1, ND_WAL_NOOP, payload, LARGE);
+    ND_ASSERT(tail->n == large && tail->cap <= 4 * large);
     end_both(ws);
 }
 
@@ -311,6 +330,7 @@ int main(void)
     a_batch_that_was_overwritten_is_decided_at_its_index();
     commands_that_the_log_returns_keep_their_order();
     the_tail_is_bounded();
+    the_ring_counts_towards_the_bound_and_shrinks();
     a_full_store_postpones_only_the_entries_of_other_leaders();
     entries_pause_only_once_they_take_most_of_the_time();
     an_entry_waits_for_its_rows_after_a_pause();

@@ -7,6 +7,8 @@
 #include "groups/log/batch.h"
 
 #define PART_HEADER 8 /* header of each encoded log entry: u32 payload length, u32 entry kind */
+#define RING_ENTRIES_MIN 16
+#define MALLOC_OVERHEAD 16 /* of an entry's buffer, on average */
 
 static log_tail_entry *ring_slot_of_index(log_tail *t, uint64_t index)
 {
@@ -20,7 +22,7 @@ log_tail_entry *log_tail_at(log_tail *t, uint64_t index)
 
 static void free_entry(nd_engine *e, log_tail_entry *x)
 {
-    e->tail_bytes -= x->len;
+    e->tail_bytes -= x->len + MALLOC_OVERHEAD;
     if (!x->own)
         free(x->p);
 }
@@ -33,25 +35,27 @@ static void truncate_from(nd_engine *e, log_tail *t, uint64_t index)
     }
 }
 
+static void resize_ring(nd_engine *e, log_tail *t, uint32_t cap)
+{
+    log_tail_entry *v = malloc(cap * sizeof *v);
+    ND_ASSERT(v && t->n <= cap);
+    for (uint32_t i = 0; i < t->n; i++)
+        v[i] = t->v[(t->head + i) & (t->cap - 1)];
+    free(t->v);
+    e->tail_bytes += cap * sizeof *v - t->cap * sizeof *v;
+    t->v = v;
+    t->cap = cap;
+    t->head = 0;
+}
+
 static void drop_oldest(nd_engine *e, log_tail *t)
 {
     free_entry(e, ring_slot_of_index(t, t->first));
     t->head = (t->head + 1) & (t->cap - 1);
     t->first++;
     t->n--;
-}
-
-static void grow_ring(log_tail *t)
-{
-    uint32_t cap = t->cap ? t->cap * 2 : 16;
-    log_tail_entry *v = malloc(cap * sizeof *v);
-    ND_ASSERT(v);
-    for (uint32_t i = 0; i < t->n; i++)
-        v[i] = t->v[(t->head + i) & (t->cap - 1)];
-    free(t->v);
-    t->v = v;
-    t->cap = cap;
-    t->head = 0;
+    if (t->cap > RING_ENTRIES_MIN && t->n < t->cap / 4)
+        resize_ring(e, t, t->cap / 2);
 }
 
 void log_tail_append(nd_engine *e, group *g, uint64_t index, log_tail_entry x)
@@ -62,10 +66,10 @@ void log_tail_append(nd_engine *e, group *g, uint64_t index, log_tail_entry x)
     if (t->n == 0)
         t->first = index;
     if (t->n == t->cap)
-        grow_ring(t);
+        resize_ring(e, t, t->cap ? t->cap * 2 : RING_ENTRIES_MIN);
     t->n++;
     *ring_slot_of_index(t, index) = x;
-    e->tail_bytes += x.len;
+    e->tail_bytes += x.len + MALLOC_OVERHEAD;
     while (e->tail_bytes > 2 * e->cfg.gather_bytes_max && t->n > 1 && t->first <= g->applied &&
            !ring_slot_of_index(t, t->first)->own)
         drop_oldest(e, t);
@@ -83,7 +87,7 @@ void log_tail_adopt_buffer(nd_engine *e, group *g, batch *b)
     if (!x || x->own != b)
         return;
     x->own = NULL;
-    x->p = b->entry.cap > 2 * b->entry.len ? realloc(b->entry.p, b->entry.len) : b->entry.p; /* only len is counted */
+    x->p = realloc(b->entry.p, b->entry.len); /* only len is counted */
     ND_ASSERT(x->p);
     b->entry = (bytes){0};
 }
@@ -91,6 +95,7 @@ void log_tail_adopt_buffer(nd_engine *e, group *g, batch *b)
 void log_tail_free(nd_engine *e, group *g)
 {
     truncate_from(e, &g->tail, 0);
+    e->tail_bytes -= g->tail.cap * sizeof *g->tail.v;
     free(g->tail.v);
     g->tail = (log_tail){0};
 }

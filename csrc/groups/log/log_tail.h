@@ -3,7 +3,8 @@
  * A group with members on other nodes is `shared`. Its entries come from this worker's batches of writes (a batch owns
  * the bytes until its commands have their replies) or from another leader (as copies). The tail is a contiguous range
  * of indexes up to the end of the group's log; older entries are read from the log files. Entries are dropped oldest
- * first, once a worker caches twice its gather_bytes_max, and only after they are applied here.
+ * first, once a worker's tails take twice its gather_bytes_max, and only after they are applied here. That count includes
+ * the rings and malloc's overhead, which are a large share with small entries.
  */
 #ifndef ND_LOG_TAIL_H
 #define ND_LOG_TAIL_H
