@@ -121,6 +121,7 @@ static void stop_coordinating(nd_engine *e)
         forget_txn(e, s);
     }
     free(ordered.v);
+    dist_txns_free_spares(e);
     key_cache_free(&all->key_cache); /* the next coordinator's script writes would not invalidate this cache */
     all->due = true;
 }

@@ -78,14 +78,18 @@ static void free_participants(nd_engine *e, dist_txn *s)
     free(s->receipts.p);
 }
 
+void dist_txns_free_spares(nd_engine *e)
+{
+    for (spare_arrays *spares = e->coordinator->spares; spares < e->coordinator->spares + 2; spares++)
+        for (; spares->n; spares->n--)
+            free_array(spares->v[spares->n - 1].parts, spares->v[spares->n - 1].cap);
+}
+
 void dist_txns_free(nd_engine *e)
 {
-    coordinator *all = e->coordinator;
-    ND_ASSERT(all->n == 0);
-    for (const spare_arrays *spares = all->spares; spares < all->spares + 2; spares++)
-        for (uint32_t i = 0; i < spares->n; i++)
-            free_array(spares->v[i].parts, spares->v[i].cap);
-    free(all->v);
+    ND_ASSERT(e->coordinator->n == 0);
+    dist_txns_free_spares(e);
+    free(e->coordinator->v);
 }
 
 dist_txn *dist_txn_find(const nd_engine *e, uint32_t id)

@@ -126,7 +126,8 @@ dist_txn *dist_txn_find(const nd_engine *e, uint32_t id); /* returns NULL if the
 void dist_txn_mark_answered(nd_engine *e, dist_txn *s);   /* records that the client has received its reply */
 /* Frees the transaction. Its `scripts`, `optimistic` and `batch` belong to higher layers, which free them first. */
 void dist_txn_forget(nd_engine *e, dist_txn *s);
-void dist_txns_free(nd_engine *e); /* frees the table, once all transactions are forgotten */
+void dist_txns_free_spares(nd_engine *e); /* frees the arrays of participants that are kept for reuse */
+void dist_txns_free(nd_engine *e);        /* frees the table, once all transactions are forgotten */
 
 /* Gives a transaction that will have n participants, and has none yet, the array of an earlier one of its size. */
 void participants_reserve(nd_engine *e, dist_txn *s, uint32_t n);
