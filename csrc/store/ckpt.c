@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "store/damage.h"
+#include "store/filter_file.h"
 #include "store/quarantine.h"
 
 #define GROW_TRIES 16
@@ -18,7 +19,7 @@
 #define DROP_BYTES (64u << 20)
 #define SCAN_ROWS 2000  /* read at a time for a filter or the index of expiry times */
 #define FILTER_PACE 4   /* rows read for filters per row that a checkpoint writes: enough to keep up with growth */
-#define ROWS_AHEAD 16   /* rows whose leaves are requested before they are written */
+#define LEAVES_AHEAD 16 /* leaves that are requested before their rows are written */
 #define COMMIT_PAGES 10 /* what any commit writes: headers, branches and the free list */
 #define FREE_BYTES_MIN (16u << 20) /* less free space in the file is not worth its holes */
 #define READER_RETRY_US 3000000
@@ -76,7 +77,7 @@ static int row_write(nd_ckpt *c, nd_wtx *w, const nd_job *job, const nd_href *at
     return nd_quarantine_if_damaged(c->io, job->vshard, rc);
 }
 
-static void request_leaf(nd_ckpt *c, const nd_wtx *w, const nd_job *job, const nd_rec *r)
+static void request_leaf(nd_ckpt *c, nd_wtx *w, const nd_job *job, const nd_rec *r)
 {
     const nd_arg key = {nd_rec_key(r), r->klen};
     nd_lmdb_request_row(c->io, &w->before, nd_slice_for_row_type(job->head.slice, r->type),
@@ -84,18 +85,19 @@ static void request_leaf(nd_ckpt *c, const nd_wtx *w, const nd_job *job, const n
 }
 
 /* Requests the leaves of a job that has too few rows to read ahead by itself. */
-static void request_leaves_if_small(nd_ckpt *c, const nd_wtx *w, const nd_job *job)
+static void request_leaves_if_small(nd_ckpt *c, nd_wtx *w, const nd_job *job)
 {
-    for (uint32_t i = 0; c->reads_disk && job->rows.count <= ROWS_AHEAD && i < job->rows.count; i++)
+    for (uint32_t i = 0; c->reads_disk && job->rows.count <= LEAVES_AHEAD && i < job->rows.count; i++)
         request_leaf(c, w, job, *nd_vec_at(&job->rows, i));
 }
 
 static int write_sorted_rows(nd_ckpt *c, nd_wtx *w, const nd_job *job, uint32_t first, uint32_t end)
 {
     int rc = 0;
-    uint32_t requested = c->reads_disk && job->rows.count > ROWS_AHEAD ? first : end;
+    const uint32_t rows_per_leaf = job->leaves ? job->rows.count / job->leaves : 1;
+    uint32_t requested = c->reads_disk && job->rows.count > LEAVES_AHEAD ? first : end;
     for (uint32_t i = first; rc == 0 && i < end; i++) {
-        for (; requested < end && requested < i + ROWS_AHEAD; requested++)
+        for (; requested < end && requested - i < (uint64_t)LEAVES_AHEAD * rows_per_leaf; requested++)
             request_leaf(c, w, job, c->sorted[requested].rec);
         rc = row_write(c, w, job, &c->sorted[i]);
     }
@@ -208,7 +210,7 @@ static int write_vshard_jobs(nd_ckpt *c, nd_wtx *w, const part *p)
 {
     int rc = 0;
     for (uint32_t i = p->first, next = i, rows_ahead = 0; rc == 0 && i < p->end; i++) {
-        for (; next < p->end && rows_ahead < c->jobs[i].rows.count + ROWS_AHEAD; next++) {
+        for (; next < p->end && rows_ahead < c->jobs[i].rows.count + LEAVES_AHEAD; next++) {
             request_leaves_if_small(c, w, &c->jobs[next]);
             rows_ahead += c->jobs[next].rows.count;
         }
@@ -273,7 +275,11 @@ static int spill_damaged_job(nd_ckpt *c, nd_wtx *w, const part *p)
 
 static bool has_pending_filter_builds(const nd_ckpt *c) { return c->builds_done != c->builds_asked; }
 
-static void filter_add(void *filter, uint64_t hash) { nd_filter_add(filter, hash); }
+static void save_job_filter(nd_ckpt *c, const nd_job *job)
+{
+    if (job->filter_blocks && !nd_is_quarantined(c->io, job->vshard))
+        nd_filter_file_save(c->io, job->vshard, &job->head, job->filter_blocks);
+}
 
 /* Advances the requested Bloom filter builds by about `rows` rows. */
 static void build_filters(nd_ckpt *c, uint64_t rows)
@@ -281,7 +287,7 @@ static void build_filters(nd_ckpt *c, uint64_t rows)
     while (rows > 0 && has_pending_filter_builds(c)) {
         nd_filter_build *b = &c->builds[c->builds_done % ND_FILTER_BUILDS];
         uint64_t left = SCAN_ROWS;
-        const int rc = nd_lmdb_scan_key_hashes(c->io, b->slice, &b->hash, &left, filter_add, b->filter);
+        const int rc = nd_lmdb_scan_key_hashes(c->io, b->slice, &b->hash, &left, nd_filter_add_hash, b->filter);
         rows -= SCAN_ROWS - left < rows ? SCAN_ROWS - left : rows;
         b->error = rc < 0 ? rc : 0;
         if (rc <= 0)
@@ -435,41 +441,15 @@ static uint32_t write_small_jobs(nd_ckpt *c, uint32_t first, int *rc)
     return p.end;
 }
 
-static int write_checkpoint(nd_ckpt *c)
+static uint32_t dropped_rows_per_txn(const nd_ckpt *c)
 {
-    uint32_t first = 0;
-    nd_background_restart_commits(&c->turns);
-    do {
-        int rc;
-        uint32_t end = first + 1;
-        if (stop_requested(c))
-            return -ECANCELED;
-        if (first < c->job_count && c->jobs[first].stage)
-            rc = write_staged_job(c, first);
-        else
-            end = write_small_jobs(c, first, &rc);
-        if (rc < 0)
-            return rc;
-        uint64_t rows = 0;
-        for (uint32_t i = first; i < end && i < c->job_count; i++)
-            rows += c->jobs[i].rows.count;
-        /* Release order: once the loop thread sees the count, this thread is done with the jobs' records. */
-        atomic_store_explicit(&c->committed, end, memory_order_release);
-        first = end;
-        if (!(c->turns.urgent && c->reads_disk)) /* otherwise the filters' reads would hold up writers */
-            build_filters(c, FILTER_PACE * (rows < c->cfg->txn_rows_max ? rows : c->cfg->txn_rows_max));
-        if (first < c->job_count)
-            pause_for_us(c, c->cfg->pause_us);
-    } while (first < c->job_count);
-    return 1;
+    const uint32_t rows = c->cfg->txn_rows_max < DROP_ROWS_MAX ? c->cfg->txn_rows_max : DROP_ROWS_MAX;
+    return rows > DROP_ROWS_MIN ? rows : DROP_ROWS_MIN;
 }
-
-/* ---- maintenance tasks: each returns 1 if it did something, 0 if nothing is left to do, or -errno ---- */
 
 static int delete_dropped_slices(nd_ckpt *c, nd_wtx *w)
 {
-    const uint32_t rows = c->cfg->txn_rows_max < DROP_ROWS_MAX ? c->cfg->txn_rows_max : DROP_ROWS_MAX;
-    nd_quota quota = {rows > DROP_ROWS_MIN ? rows : DROP_ROWS_MIN, DROP_BYTES};
+    nd_quota quota = {dropped_rows_per_txn(c), DROP_BYTES};
     if (c->is_install_committing)
         return 0;
     for (int dropped = 0;; dropped = 1) {
@@ -485,8 +465,7 @@ static int delete_dropped_slices(nd_ckpt *c, nd_wtx *w)
     }
 }
 
-static int build_expiry_index_step(nd_ckpt *c, nd_wtx *w) { return nd_lmdb_expiry_build(c->io, w, SCAN_ROWS); }
-
+/* `chore` and this function return 1 if something was done, 0 if nothing is left to do, or -errno. */
 static int run_maintenance_txn(nd_ckpt *c, int (*chore)(nd_ckpt *, nd_wtx *))
 {
     nd_wtx w;
@@ -497,6 +476,57 @@ static int run_maintenance_txn(nd_ckpt *c, int (*chore)(nd_ckpt *, nd_wtx *))
     rc = end_write_txn(c, &w, 0, rc == 0 ? -ENOENT : rc == 1 ? 0 : rc);
     return rc == 0 ? 1 : rc == -ENOENT ? 0 : rc == -EOVERFLOW ? 1 : rc;
 }
+
+/* Deletes as much as a stage of this size holds. Under sustained writes one checkpoint follows the other, so stages that were
+ * left to the time between them would fill the disk. */
+static int delete_merged_stage(nd_ckpt *c, uint64_t rows, uint64_t bytes)
+{
+    uint64_t txns = 1 + rows / dropped_rows_per_txn(c) + bytes / DROP_BYTES;
+    int rc = 1;
+    for (; rc == 1 && txns > 0 && !nd_is_quarantined(c->io, ND_MARK_FILE) && !stop_requested(c); txns--)
+        rc = run_maintenance_txn(c, delete_dropped_slices);
+    return rc == -ENOSPC || rc == ND_STORE_DAMAGED ? 0 : rc;
+}
+
+static int write_checkpoint(nd_ckpt *c)
+{
+    uint32_t first = 0;
+    nd_background_restart_commits(&c->turns);
+    do {
+        int rc;
+        uint32_t end = first + 1;
+        if (stop_requested(c))
+            return -ECANCELED;
+        const bool is_staged = first < c->job_count && c->jobs[first].stage;
+        if (is_staged)
+            rc = write_staged_job(c, first);
+        else
+            end = write_small_jobs(c, first, &rc);
+        if (rc < 0)
+            return rc;
+        uint64_t rows = 0, bytes = 0;
+        for (uint32_t i = first; i < end && i < c->job_count; i++) {
+            rows += c->jobs[i].rows.count;
+            bytes += c->jobs[i].rows.bytes;
+        }
+        /* Release order: once the loop thread sees the count, this thread is done with the jobs' records. */
+        atomic_store_explicit(&c->committed, end, memory_order_release);
+        for (uint32_t i = first; i < end && i < c->job_count; i++)
+            save_job_filter(c, &c->jobs[i]);
+        if (is_staged && (rc = delete_merged_stage(c, rows, bytes)) < 0)
+            return rc;
+        first = end;
+        if (!(c->turns.urgent && c->reads_disk)) /* otherwise the filters' reads would hold up writers */
+            build_filters(c, FILTER_PACE * (rows < c->cfg->txn_rows_max ? rows : c->cfg->txn_rows_max));
+        if (first < c->job_count)
+            pause_for_us(c, c->cfg->pause_us);
+    } while (first < c->job_count);
+    return 1;
+}
+
+/* ---- maintenance tasks: each returns 1 if it did something, 0 if nothing is left to do, or -errno ---- */
+
+static int build_expiry_index_step(nd_ckpt *c, nd_wtx *w) { return nd_lmdb_expiry_build(c->io, w, SCAN_ROWS); }
 
 /* Whether the file takes half as much again as its pages in use. What the next transactions will reuse does not count. */
 static bool has_too_many_free_pages(nd_ckpt *c)

@@ -31,9 +31,10 @@ typedef struct nd_vec {
 typedef struct nd_job {
     nd_vec rows;
     uint32_t vshard;
-    uint32_t slice_drop; /* slice to delete; 0 = none */
-    uint32_t stage;      /* staging slice, if the rows are too many for one transaction; else 0 */
-    uint32_t leaves;     /* about how many of the file's pages the rows will copy */
+    uint32_t slice_drop;    /* slice to delete; 0 = none */
+    uint32_t stage;         /* staging slice, if the rows are too many for one transaction; else 0 */
+    uint32_t leaves;        /* about how many of the file's pages the rows will copy */
+    uint64_t filter_blocks; /* the size of the filter to save afterwards (filter_file.h); 0 = none */
     nd_vshard_head head;
     bool slice_durable; /* set by the loop thread: the slice was in LMDB before this job */
     bool spilled;       /* set by the checkpoint thread: the rows are in the `damaged-N` file (quarantine.h) */

@@ -121,7 +121,7 @@ static void request_large_leaf(nd_lmdb *io, MDB_txn *txn, uint32_t slice, uint64
 {
     if (io->page_bytes <= ND_SMALL_PAGE_BYTES)
         return;
-    const nd_table_view rows = nd_table_view_of(txn, "rows");
+    nd_table_view rows = nd_table_view_of(txn, "rows");
     nd_lmdb_request_row(io, &rows, slice, place, key);
 }
 

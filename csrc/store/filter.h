@@ -55,4 +55,7 @@ static inline void nd_filter_add(nd_filter *f, uint64_t hash)
         atomic_fetch_or_explicit(&block[bits % ND_FILTER_BLOCK_BITS / 64], 1ull << bits % 64, memory_order_relaxed);
     atomic_fetch_add_explicit(&f->keys, 1, memory_order_relaxed);
 }
+
+/* The same as a callback. */
+static inline void nd_filter_add_hash(void *filter, uint64_t hash) { nd_filter_add(filter, hash); }
 #endif

@@ -185,8 +185,7 @@ void nd_lmdb_shared_read_end(nd_lmdb *io, MDB_txn *txn);
  * absent. */
 int nd_lmdb_row_get(nd_lmdb *io, MDB_txn *txn, uint32_t slice, uint64_t hash, const nd_arg *key, nd_disk_row *out);
 /* Requests the row's leaf from the kernel (readahead.h). */
-void nd_lmdb_request_row(const nd_lmdb *io, const nd_table_view *rows, uint32_t slice, uint64_t hash,
-                         const nd_arg *key);
+void nd_lmdb_request_row(const nd_lmdb *io, nd_table_view *rows, uint32_t slice, uint64_t hash, const nd_arg *key);
 /* Calls nd_request_range for a walk from `hash` on. Large values are requested whole if `bytes` limits the range. */
 uint64_t nd_lmdb_request_rows(MDB_txn *txn, uint32_t slice, uint64_t hash, uint64_t rows, uint64_t bytes);
 /* Walk the rows of a slice in order of their hash, from `hash` on. */

@@ -76,7 +76,7 @@ static MDB_val encode_position(row_key *k, uint32_t slice, uint64_t hash)
     return (MDB_val){12, k->bytes};
 }
 
-void nd_lmdb_request_row(const nd_lmdb *io, const nd_table_view *rows, uint32_t slice, uint64_t hash, const nd_arg *key)
+void nd_lmdb_request_row(const nd_lmdb *io, nd_table_view *rows, uint32_t slice, uint64_t hash, const nd_arg *key)
 {
     row_key rk;
     if (key->len > ND_ROW_KEY_SHORT_MAX)
@@ -430,7 +430,7 @@ int nd_walk_open_ahead(nd_walk *w, nd_lmdb *io, MDB_txn *txn, uint32_t slice, ui
 {
     row_key rk;
     const MDB_val from = encode_position(&rk, slice, hash);
-    const nd_table_view view = nd_table_view_of(txn, "rows");
+    nd_table_view view = nd_table_view_of(txn, "rows");
     nd_request_leaf(&view, &from);
     const int rc = nd_walk_open(w, io, txn, slice, hash);
     w->ahead = (nd_readahead){.view = view, .values = values};

@@ -175,18 +175,20 @@ static bool is_cached(const nd_table_view *v, uint64_t at, uint64_t bytes)
 /* ---- one key ---- */
 
 typedef struct search {
-    const nd_table_view *view;
+    nd_table_view *view;
     const MDB_val *key;
 } search;
 
 static int request_path(void *arg)
 {
     const search *s = arg;
-    const nd_table_view *v = s->view;
+    nd_table_view *v = s->view;
     uint64_t number = v->root;
     for (uint32_t level = 1; number < v->file_pages; level++) {
-        if (level == v->depth || (level > 1 && v->page_bytes > ND_SMALL_PAGE_BYTES))
+        uint64_t *requested = &v->requested[level % ND_REMEMBERED_LEVELS];
+        if (*requested != number && (level == v->depth || (level > 1 && v->page_bytes > ND_SMALL_PAGE_BYTES)))
             nd_request_file_bytes(v->fd, number * v->page_bytes, v->page_bytes);
+        *requested = number;
         const page_head *page = page_at(v, number);
         const uint32_t count = level < v->depth ? node_count(v, page, PAGE_BRANCH) : 0;
         if (count == 0)
@@ -196,7 +198,7 @@ static int request_path(void *arg)
     return 0;
 }
 
-void nd_request_leaf(const nd_table_view *view, const MDB_val *key)
+void nd_request_leaf(nd_table_view *view, const MDB_val *key)
 {
     if (view->map)
         (void)nd_call_trapping_faults(request_path, &(search){view, key});

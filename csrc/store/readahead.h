@@ -10,18 +10,22 @@
 
 #include "base/nd.h"
 
+#define ND_REMEMBERED_LEVELS 4
+
 /* A table as of one transaction. It is valid until that ends or the map moves. Without a map, it makes no requests. */
 typedef struct nd_table_view {
     const uint8_t *map;
     uint64_t root, pages, branch_pages, file_pages;
     uint32_t depth, page_bytes;
     int fd;
+    uint64_t requested[ND_REMEMBERED_LEVELS]; /* the last page that nd_request_leaf has requested at each level */
 } nd_table_view;
 
 /* The table must have been opened. A write transaction must have changed nothing yet. */
 nd_table_view nd_table_view_of(MDB_txn *txn, const char *table);
-/* Requests the leaf of a key. It waits for the branches above it, but not for the leaf. */
-void nd_request_leaf(const nd_table_view *view, const MDB_val *key);
+/* Requests the leaf of a key. It waits for the branches above it, but not for the leaf. Keys in order cost one
+ * request for each page. */
+void nd_request_leaf(nd_table_view *view, const MDB_val *key);
 /* Requests some of the pages that a walk from this key needs for so many rows or bytes, and waits for none. Returns
  * the number of the first that is not in the page cache, or 0 if all are. */
 uint64_t nd_request_range(const nd_table_view *view, const MDB_val *from, uint64_t rows, uint64_t bytes, bool values);

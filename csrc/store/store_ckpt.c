@@ -10,8 +10,9 @@
 #include "store/debt.h"
 #include "store/store_impl.h"
 
-#define EVICT_HUGE 32         /* rows examined per call */
-#define ROW_OVERHEAD_BYTES 36 /* what a row takes in a leaf besides its key and value */
+#define EVICT_HUGE 32              /* rows examined per call */
+#define ROW_OVERHEAD_BYTES 36      /* what a row takes in a leaf besides its key and value */
+#define SAVED_FILTER_LEAVES_MIN 16 /* a smaller vShard is read about as quickly as a file */
 
 #define KEY_SPACES (2 * ND_VSHARDS) /* each vShard has keys and pages */
 #define EMPTY_STEPS_MAX KEY_SPACES  /* consecutive steps without rows after which eviction gives up */
@@ -67,16 +68,23 @@ static bool vshard_is_dirty(const nd_vs *v)
     return v->owned && (v->dirty.count > 0 || v->slice_drop != 0 || v->size.is_unsaved);
 }
 
-/* Each changed row copies a leaf, until all leaves of the vShard are copied. Leaves are about two thirds full. */
-static uint32_t estimate_copied_leaves(const nd_store *s, const nd_vs *v)
+/* Leaves are about two thirds full. */
+static uint64_t estimate_leaves(const nd_store *s, const nd_vs *v)
 {
     const uint64_t rows = v->keys.count + v->pages.count;
-    const uint64_t all =
-        1 + (nd_store_vshard_bytes(s, (uint32_t)(v - s->vs)) + rows * ROW_OVERHEAD_BYTES) * 3 / 2 / s->io.page_bytes;
-    return all < v->dirty.count ? (uint32_t)all : v->dirty.count;
+    const uint64_t bytes = nd_store_vshard_bytes(s, (uint32_t)(v - s->vs)) + rows * ROW_OVERHEAD_BYTES;
+    return 1 + bytes * 3 / 2 / s->io.page_bytes;
 }
 
-static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_group *g)
+/* A filter is saved only when that is cheap, because the job reads most of the vShard's leaves anyway. Only such
+ * checkpoints take long enough to leave a large log. A smaller store is preloaded instead, even if it doubles before the next checkpoint. */
+static bool should_save_filter(const nd_store *s, const nd_vs *v, uint64_t all_leaves)
+{
+    return s->data_bytes > s->cfg.memory_bytes_max / 2 && all_leaves >= SAVED_FILTER_LEAVES_MIN &&
+           v->dirty.count >= all_leaves && v->keys.count > 0;
+}
+
+static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_group *g, double filter_bits)
 {
     if (v->slice == 0) {
         v->slice = nd_take_slice_number(s) | s->slice_order;
@@ -84,7 +92,8 @@ static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_gro
     }
     /* Rows that a split took from their group may be ahead of a new group that has applied nothing. */
     const uint64_t index = g->applied_index > v->applied_index ? g->applied_index : v->applied_index;
-    const uint32_t leaves = estimate_copied_leaves(s, v);
+    const uint64_t all_leaves = estimate_leaves(s, v);
+    const uint32_t leaves = all_leaves < v->dirty.count ? (uint32_t)all_leaves : v->dirty.count; /* one for each row */
     const bool has_large_pages = s->io.page_bytes > ND_SMALL_PAGE_BYTES;
     const bool staged = v->dirty.count > 1 && (v->dirty.bytes > s->cfg.txn_bytes_max ||
                                                (has_large_pages && leaves > nd_ckpt_txn_leaves_max(&s->ckpt)));
@@ -94,6 +103,7 @@ static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_gro
         .slice_drop = v->slice_drop,
         .stage = staged ? nd_take_slice_number(s) | (v->slice & ND_SLICE_ADJACENT) : 0,
         .leaves = leaves,
+        .filter_blocks = should_save_filter(s, v, all_leaves) ? nd_filter_block_count(v, filter_bits) : 0,
         .slice_durable = v->slice_durable,
         .head = {v->slice, v->founder, index, g->applied_term, v->keys.count, v->hash, v->expiring, v->answers,
                  v->pages.count, v->orphans, v->numbered, v->bytes, v->size.is_estimated},
@@ -135,9 +145,10 @@ int nd_store_checkpoint_begin(nd_store *s, const nd_store_group *groups, uint32_
         c->jobs = NULL;
         return rc;
     }
+    const double filter_bits = nd_filter_bits_per_key(s);
     for (uint32_t i = 0; i < ND_VSHARDS; i++)
         if (vshard_is_dirty(&s->vs[i]))
-            freeze_vshard(s, &s->vs[i], &c->jobs[c->job_count++], group_find(c, at, s->vs[i].group));
+            freeze_vshard(s, &s->vs[i], &c->jobs[c->job_count++], group_find(c, at, s->vs[i].group), filter_bits);
     c->slice_next = s->slice_next;
     s->gen++;
     s->frozen_rows = s->dirty_rows;
@@ -240,6 +251,7 @@ static void mark_record_clean(nd_store *s, nd_vs *v, nd_rec *r)
     nd_pos pos;
     r->dirty = ND_REC_CLEAN;
     r->state |= ND_REC_DISK;
+    nd_note_clean_row(s, v, r->type);
     if (nd_rec_live(r) || nd_vs_is_pinned(s, v))
         return;
     ND_ASSERT(nd_table_find(&nd_key_space_for_type(v, r->type)->table, nd_key_table_hash(s, &key), &key, &pos) &&
@@ -431,23 +443,28 @@ static uint32_t evict_segment(nd_store *s, nd_vs *v, nd_space *space, nd_seg *se
         rows++;
         if (pos.rec->dirty != ND_REC_CLEAN || pos.rec->vlen >= ND_SLAB_HUGE) /* nd_evict_huge handles huge rows */
             continue;
-        if (pos.rec->state & ND_REC_USED)
+        if (pos.rec->state & ND_REC_USED) {
             pos.rec->state &= ~ND_REC_USED;
-        else
+            nd_note_clean_row(s, v, pos.rec->type);
+        } else {
             evict_row(s, v, space, &pos);
+        }
     }
     return rows;
 }
-
-static bool has_no_evictable_rows(const nd_store *s) { return s->slab.bytes_used <= s->dirty_bytes + s->frozen_bytes; }
 
 /* Advances the eviction clock by one segment. Returns the number of rows examined. */
 static uint32_t evict_step(nd_store *s)
 {
     nd_vs *v = &s->vs[s->evict_space / 2];
     nd_space *space = s->evict_space % 2 ? &v->pages : &v->keys;
+    bool *may_have_clean_rows = &s->may_have_clean_rows[s->evict_space / 2][s->evict_space % 2];
+    const bool is_pinned = nd_vs_is_pinned(s, v);
+    const bool is_skipped = is_pinned || (s->evict_hash == 0 && !*may_have_clean_rows);
+    if (is_pinned || s->evict_hash == 0) /* a pass sets it again for each clean row that it leaves */
+        *may_have_clean_rows = is_pinned;
     uint64_t next = 0;
-    nd_seg *seg = nd_vs_is_pinned(s, v) ? NULL : nd_table_segment(&space->table, s->evict_hash, &next);
+    nd_seg *seg = is_skipped ? NULL : nd_table_segment(&space->table, s->evict_hash, &next);
     s->evict_hash = next;
     s->evict_space = (s->evict_space + (next == 0)) % KEY_SPACES;
     return seg ? evict_segment(s, v, space, seg) : 0;
@@ -458,7 +475,7 @@ uint32_t nd_evict(nd_store *s, uint32_t rows_max)
     uint32_t rows = 0, empty_steps = 0;
     /* The clock makes one revolution at most. A second visit would evict a row whose value the caller still holds. */
     for (uint32_t spaces = 0; spaces < KEY_SPACES; spaces += s->evict_hash == 0) {
-        if (!nd_over_budget(s) || has_no_evictable_rows(s) || rows >= rows_max || empty_steps == EMPTY_STEPS_MAX)
+        if (!nd_over_budget(s) || rows >= rows_max || empty_steps == EMPTY_STEPS_MAX)
             break;
         const uint32_t examined = evict_step(s);
         rows += examined;

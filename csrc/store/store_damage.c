@@ -67,6 +67,7 @@ static int load_spilled_row(void *ctx, uint32_t slice, const nd_disk_row *row)
     r->flags |= row->type ? 0 : ND_REC_TOMB;
     r->state |= ND_REC_DISK;
     adjust_resident_row_counts(to->v, r, 1);
+    nd_note_clean_row(to->s, to->v, type);
     if (!nd_table_find(table, row->hash, &row->key, &pos))
         return nd_table_insert(table, &to->s->slab, &to->s->io.sip, row->hash, r, &pos);
     nd_rec *older = pos.rec;

@@ -3,8 +3,9 @@
  * Invariant: a vShard's filter has every key that is on disk only. Keys enter it when they are evicted. A vShard without a filter
  * (after a start or an install) or with an overfull one gets a new one when the disk is searched in vain. The checkpoint thread
  * adds the keys of the slice to it, and the loop those that it evicts meanwhile. So a key is either evicted during the build, or
- * on disk for all of it.
+ * on disk for all of it. At a start, a vShard may also get the filter that a checkpoint has saved (filter_file.h).
  */
+#include "store/filter_file.h"
 #include "store/store_impl.h"
 
 #define BITS_PER_KEY 16
@@ -14,8 +15,7 @@
 #define BUDGET_SHARE_MAX 3   /* oversized filters are dropped when all filters exceed 1/3 of the budget */
 #define OVERSIZE_MAX 4       /* a filter is dropped anyway if it is so many times too large */
 
-/* The bits that each key can have within the budget. */
-static double bits_per_key(const nd_store *s)
+double nd_filter_bits_per_key(const nd_store *s)
 {
     if (s->filters.is_disabled)
         return 0;
@@ -26,8 +26,7 @@ static double bits_per_key(const nd_store *s)
     return bits < BITS_PER_KEY ? bits : BITS_PER_KEY;
 }
 
-/* The size of a new filter for the vShard; 0 = it gets none. */
-static uint64_t filter_size_in_blocks(const nd_vs *v, double bits)
+uint64_t nd_filter_block_count(const nd_vs *v, double bits)
 {
     return bits < BITS_PER_KEY_MIN ? 0 : 1 + (uint64_t)(bits * (double)v->keys.count) / ND_FILTER_BLOCK_BITS;
 }
@@ -59,10 +58,19 @@ void nd_discard_vshard_filter(nd_store *s, nd_vs *v)
     v->filter_next = NULL; /* the running build frees this filter */
 }
 
+void nd_load_vshard_filter(nd_store *s, nd_vs *v, const nd_vshard_head *head)
+{
+    if (s->filters.is_disabled || nd_vs_is_pinned(s, v))
+        return;
+    nd_filter *saved = nd_filter_file_load(&s->io, (uint32_t)(v - s->vs), head);
+    s->filters.bytes += saved ? nd_filter_bytes(saved->blocks) : 0;
+    replace_vshard_filter(s, v, saved);
+}
+
 void nd_filter_add_evicted_key(nd_store *s, nd_vs *v, const nd_rec *r)
 {
     if (!v->filter && nd_space_disk_only_rows(&v->keys) == 0)
-        replace_vshard_filter(s, v, filter_new(s, filter_size_in_blocks(v, bits_per_key(s))));
+        replace_vshard_filter(s, v, filter_new(s, nd_filter_block_count(v, nd_filter_bits_per_key(s))));
     const uint64_t place = nd_sip13(&s->io.sip, nd_rec_key(r), r->klen);
     if (v->filter)
         nd_filter_add(v->filter, place);
@@ -96,8 +104,8 @@ static uint64_t rebuilt_filter_block_count(const nd_store *s, const nd_vs *v)
     const double has = v->filter ? (double)v->filter->blocks * ND_FILTER_BLOCK_BITS / (double)(v->filter->keys + 1) : 0;
     if (has >= BITS_PER_KEY_GOOD)
         return 0;
-    const double bits = bits_per_key(s);
-    return bits >= 1.25 * has ? filter_size_in_blocks(v, bits) : 0;
+    const double bits = nd_filter_bits_per_key(s);
+    return bits >= 1.25 * has ? nd_filter_block_count(v, bits) : 0;
 }
 
 void nd_filter_on_absent_key_read(nd_store *s, nd_vs *v)
@@ -117,7 +125,7 @@ void nd_filter_on_absent_key_read(nd_store *s, nd_vs *v)
 
 static bool is_oversized(const nd_vs *v, double bits, uint64_t factor)
 {
-    return v->filter && v->filter->blocks > factor * filter_size_in_blocks(v, bits);
+    return v->filter && v->filter->blocks > factor * nd_filter_block_count(v, bits);
 }
 
 void nd_filters_housekeep(nd_store *s)
@@ -125,7 +133,7 @@ void nd_filters_housekeep(nd_store *s)
     adopt_finished_filters(s);
     if (s->filters.bytes_in_use == 0)
         return;
-    const double bits = bits_per_key(s);
+    const double bits = nd_filter_bits_per_key(s);
     for (uint32_t i = 0; i < ND_VSHARDS; i++) {
         const bool too_much = s->filters.bytes_in_use > s->cfg.memory_bytes_max / BUDGET_SHARE_MAX;
         if (i > 0 && !too_much) /* one vShard per call, in turn */

@@ -105,31 +105,30 @@ void nd_store_close(nd_store *s)
     free(s);
 }
 
-static int load_vshard_header(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t group)
+static int load_vshard_header(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t group, nd_vshard_head *head)
 {
-    nd_vshard_head head;
     uint64_t index, term;
     nd_arg state;
-    int rc = nd_lmdb_vshard_get(&s->io, s->io.reader, vshard, &head);
+    int rc = nd_lmdb_vshard_get(&s->io, s->io.reader, vshard, head);
     if (rc < 0)
         return rc;
     if (rc == 1) {
-        if (head.group != v->founder)
+        if (head->group != v->founder)
             return -EINVAL;
-        if ((rc = nd_lmdb_vshard_bytes(&s->io, s->io.reader, vshard, &head)) < 0)
+        if ((rc = nd_lmdb_vshard_bytes(&s->io, s->io.reader, vshard, head)) < 0)
             return rc;
-        v->size = (nd_size_state){head.hash, head.bytes, head.lacks_bytes, false};
-        v->slice = head.slice;
+        v->size = (nd_size_state){head->hash, head->bytes, head->lacks_bytes, false};
+        v->slice = head->slice;
         v->slice_durable = true;
-        v->keys.count = head.count;
-        v->has_unseen_keys = head.count > 0;
-        v->pages.count = head.pages;
-        nd_orphans_count(s, v, head.orphans);
-        v->hash = head.hash;
-        v->expiring = head.expiring;
-        v->answers = head.answers;
-        v->numbered = head.numbered;
-        v->applied_index = head.applied_index;
+        v->keys.count = head->count;
+        v->has_unseen_keys = head->count > 0;
+        v->pages.count = head->pages;
+        nd_orphans_count(s, v, head->orphans);
+        v->hash = head->hash;
+        v->expiring = head->expiring;
+        v->answers = head->answers;
+        v->numbered = head->numbered;
+        v->applied_index = head->applied_index;
         v->cold_due = ND_COLD_DUE_UNKNOWN;
     }
     rc = nd_lmdb_group_get(&s->io, s->io.reader, group, &index, &term, &state);
@@ -158,13 +157,17 @@ int nd_store_acquire_split_vshard(nd_store *s, uint32_t vshard, uint32_t founder
     int rc = nd_lmdb_read_begin(&s->io);
     if (rc < 0)
         return rc;
-    rc = load_vshard_header(s, &v, vshard, group);
+    nd_vshard_head head = {0};
+    rc = load_vshard_header(s, &v, vshard, group, &head);
     nd_lmdb_read_end(&s->io);
     if (rc < 0)
         return rc;
     s->vs[vshard] = v;
     nd_adjust_data_bytes(s, &s->vs[vshard], v.size.stored_bytes);
-    return nd_load_quarantine(s, vshard);
+    rc = nd_load_quarantine(s, vshard);
+    if (rc == 0)
+        nd_load_vshard_filter(s, &s->vs[vshard], &head);
+    return rc;
 }
 
 uint64_t nd_store_applied_index(nd_store *s, uint32_t vshard) { return nd_vshard_state(s, vshard)->applied_index; }

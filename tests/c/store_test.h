@@ -31,6 +31,10 @@ static inline void scratch_remove(const scratch *d)
         snprintf(file, sizeof file, "%.63s/%s", d->path, names[i]);
         unlink(file);
     }
+    for (int vshard = 0; vshard < ND_VSHARDS; vshard++) {
+        snprintf(file, sizeof file, "%.63s/filter-%d", d->path, vshard);
+        unlink(file);
+    }
     ND_ASSERT(rmdir(d->path) == 0);
 }
 

@@ -1,5 +1,6 @@
 /* Rows that are on disk only: the index of their expiry times, the filters for absent keys, the order of pages,
  * and the space of flushed rows. */
+#include <fcntl.h>
 #include <sys/syscall.h>
 
 #include "store/lmdb_impl.h"
@@ -190,6 +191,8 @@ static void test_filters_keep_up_with_growth_and_come_back_after_a_restart(void)
     ND_ASSERT(grown.absent_reads == grown.cold_reads && grown.cold_reads < 2 * ROWS * 3 / 100);
     ND_ASSERT(grown.filter_bytes <= cfg.memory_bytes_max / 4 && absent_percent(s) < 3);
     assert_rows(s, 0, 2 * ROWS);
+    put_rows(s, 0, VSHARDS, 100); /* makes the saved filters stale */
+    checkpoint(s, VSHARDS, 2 * ROWS);
     s = reopen(s, &cfg);
     assert_rows(s, 0, 10);
     ND_ASSERT(stats_of(s).filter_bytes == 0); /* no key was missed yet */
@@ -207,6 +210,33 @@ static void test_filters_keep_up_with_growth_and_come_back_after_a_restart(void)
     scratch_remove(&dir);
 }
 
+static void overwrite_filter_file(const scratch *dir, uint32_t vshard, off_t offset)
+{
+    char path[96];
+    snprintf(path, sizeof path, "%.63s/filter-%u", dir->path, vshard);
+    const int fd = open(path, O_WRONLY);
+    ND_ASSERT(pwrite(fd, &(uint64_t){2}, 8, offset) == 8 && close(fd) == 0);
+}
+
+static void test_a_saved_filter_is_used_only_if_it_is_whole_and_current(void)
+{
+    scratch dir = scratch_new();
+    nd_store_cfg cfg = cfg_of(&dir);
+    cfg.memory_bytes_max = 400000;
+    nd_store *s = cold_store(&cfg, 100);
+    ND_ASSERT(absent_percent(s) < 1 && s->ckpt.builds_asked == 0);
+    assert_rows(s, 0, ROWS);
+    put_rows(s, ROWS, ROWS + 1, 100); /* in vShard 0, and too few for a new filter */
+    checkpoint(s, VSHARDS, 2);
+    overwrite_filter_file(&dir, 1, 0);
+    overwrite_filter_file(&dir, 2, 1000);
+    s = reopen(s, &cfg);
+    ND_ASSERT(!s->vs[0].filter && !s->vs[1].filter && !s->vs[2].filter && s->vs[3].filter);
+    assert_rows(s, 0, ROWS + 1);
+    nd_store_close(s);
+    scratch_remove(&dir);
+}
+
 /* The thread waits for the lock, so the builds end only after the flush. */
 static void test_a_filter_that_was_built_for_flushed_rows_is_not_used(void)
 {
@@ -214,6 +244,10 @@ static void test_a_filter_that_was_built_for_flushed_rows_is_not_used(void)
     nd_store_cfg cfg = cfg_of(&dir);
     cfg.memory_bytes_max = 400000;
     nd_store *s = cold_store(&cfg, 10);
+    ND_ASSERT(s->vs[0].filter);
+    for (uint32_t v = 0; v < VSHARDS; v++) /* so that the store must build its filters */
+        overwrite_filter_file(&dir, v, 0);
+    s = reopen(s, &cfg);
     pthread_mutex_lock(&s->io.growth_turn);
     ND_ASSERT(absent_percent(s) == 100 && s->ckpt.builds_asked == VSHARDS);
     for (uint32_t v = 0; v < VSHARDS; v++)
@@ -411,8 +445,43 @@ static void test_a_put_never_evicts_the_row_that_was_just_read(uint32_t vshard, 
     scratch_remove(&dir);
 }
 
+static void test_a_checkpoint_deletes_its_stages(void)
+{
+    scratch dir = scratch_new();
+    nd_store_cfg cfg = cfg_of(&dir);
+    cfg.txn_bytes_max = 65536;
+    nd_store *s = open_store(&cfg, VSHARDS);
+    put_rows(s, 0, ROWS, 100);
+    ND_ASSERT(checkpoint_begin(s, VSHARDS, 1) == 0 && s->ckpt.jobs[0].stage && checkpoint_await(s) == 1);
+    ND_ASSERT(entries(s, s->io.rows) == ROWS);
+    nd_store_close(s);
+    scratch_remove(&dir);
+}
+
+static void test_eviction_does_not_examine_dirty_rows_again(void)
+{
+    scratch dir = scratch_new();
+    nd_store_cfg cfg = cfg_of(&dir);
+    nd_store *s = open_store(&cfg, VSHARDS);
+    put_rows(s, 0, ROWS, 100);
+    checkpoint(s, VSHARDS, 1);
+    put_rows(s, ROWS, 2 * ROWS, 100);
+    nd_store_set_memory_limit(s, 1);
+    for (int pass = 0; pass < 2; pass++) /* the first gives each clean row its second chance */
+        ND_ASSERT(nd_evict(s, UINT32_MAX) == 2 * ROWS);
+    ND_ASSERT(stats_of(s).resident_rows == ROWS && nd_evict(s, UINT32_MAX) == 0);
+    assert_rows(s, 0, 10);
+    checkpoint(s, VSHARDS, 2);
+    housekeep_all(s);
+    ND_ASSERT(stats_of(s).resident_rows == 0);
+    nd_store_close(s);
+    scratch_remove(&dir);
+}
+
 int main(void)
 {
+    test_a_checkpoint_deletes_its_stages();
+    test_eviction_does_not_examine_dirty_rows_again();
     for (uint32_t vshard = 0; vshard < VSHARDS; vshard++) {
         test_a_put_never_evicts_the_row_that_was_just_read(vshard, 1770);
         test_a_put_never_evicts_the_row_that_was_just_read(vshard, ND_SLAB_HUGE);
@@ -422,6 +491,7 @@ int main(void)
     test_a_damaged_index_is_found_and_rebuilt_across_restarts();
     test_the_index_is_built_after_an_older_version_had_the_store();
     test_filters_keep_up_with_growth_and_come_back_after_a_restart();
+    test_a_saved_filter_is_used_only_if_it_is_whole_and_current();
     test_a_filter_that_was_built_for_flushed_rows_is_not_used();
     test_a_slice_keeps_its_order_of_pages_and_cuts_fit_both();
     test_flushed_rows_give_their_space_back();

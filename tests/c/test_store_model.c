@@ -24,7 +24,7 @@ typedef struct world {
     nd_store_cfg cfg;
     nd_store *s;
     row rows[VSHARDS][KEYS];
-    uint64_t seed, index, filter_skips;
+    uint64_t seed, index, filter_skips, loaded_filters;
     int64_t now_ms; /* most expiries are within a second behind it */
     uint32_t keys;  /* so many of each vShard are used */
     bool running;
@@ -236,6 +236,8 @@ static void reopen(world *w)
     w->filter_skips += stats.filter_skips;
     nd_store_close(w->s);
     w->s = open_store(&w->cfg, VSHARDS);
+    nd_store_stats_get(w->s, &stats);
+    w->loaded_filters += stats.filter_bytes > 0;
     for (uint32_t v = 0; v < VSHARDS; v++)
         ND_ASSERT(nd_store_applied_index(w->s, v) == w->index);
 }
@@ -259,6 +261,17 @@ static void move_all(world *w)
         nd_vshard_export_close(cut);
         ND_ASSERT(nd_install_commit(in, index, count, hash) == 0);
     }
+}
+
+/* So many changes make the checkpoint save the vShard's filter, which later ones leave stale. */
+static void put_all_keys_and_reopen(world *w, uint32_t v)
+{
+    uint8_t buf[1024];
+    for (uint32_t k = 0; k < w->keys; k++) {
+        const nd_arg key = key_of(k, buf);
+        op_put(w, v, k, &key);
+    }
+    reopen(w);
 }
 
 static void op_world(world *w)
@@ -294,6 +307,9 @@ static void op_world(world *w)
             ND_ASSERT(checkpoint_await(w->s) == 1);
         w->running = false;
         break;
+    case 9:
+        put_all_keys_and_reopen(w, (uint32_t)(rnd(&w->seed) % VSHARDS));
+        break;
     default:
         nd_store_housekeep(w->s, 1 + (uint32_t)(rnd(&w->seed) % 300));
     }
@@ -327,7 +343,7 @@ static void play(uint64_t seed, uint64_t memory_bytes_max, uint64_t txn_bytes_ma
     }
     reopen(&w);
     check_all(&w);
-    ND_ASSERT(memory_bytes_max != 40000 || w.filter_skips > 100);
+    ND_ASSERT(memory_bytes_max != 40000 || (w.filter_skips > 100 && w.loaded_filters > 0));
     nd_store_close(w.s);
     for (uint32_t v = 0; v < VSHARDS; v++)
         for (uint32_t k = 0; k < KEYS; k++)
