@@ -12,6 +12,7 @@ import fcntl
 import mmap
 import os
 import re
+import threading
 import time
 from contextlib import suppress
 from functools import cached_property
@@ -20,6 +21,7 @@ from typing import Any, Protocol
 from nodedb_node import log
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.native import wal
+from nodedb_node.native.store import load_into_page_cache
 from nodedb_node.native.walio import IoConfig, JournalLink, WalDisk, WalWriter
 from nodedb_node.storage import journal, unreadable
 from nodedb_node.storage.sectors import device_sector_sizes
@@ -47,6 +49,12 @@ class SegmentFiles(Protocol):
     def read(self, number: int) -> memoryview:
         """All bytes of a segment; valid until the next read."""
 
+    def prefetch(self, number: int) -> None:
+        """Begins to bring a segment into the page cache, and does not wait for it."""
+
+    def uncache(self, number: int) -> None:
+        """Drops a durable segment from the page cache."""
+
     def part(self, number: int, off: int, length: int) -> bytes:
         """Reads `length` bytes of a segment at `off`, or fewer at its end."""
 
@@ -58,6 +66,11 @@ class SegmentFiles(Protocol):
 
     def open_io(self, config: IoConfig, sync_us: Any) -> WalDisk: ...
     def close(self) -> None: ...
+
+
+def _load_file(path: str) -> None:
+    with suppress(OSError), open(path, "rb", buffering=0) as file:  # the read that follows reports any error
+        load_into_page_cache(file.fileno(), 0, os.fstat(file.fileno()).st_size)
 
 
 class LogDirectory:
@@ -110,6 +123,14 @@ class LogDirectory:
             raise OSError(errno.EIO, f"the disk cannot read offset {first_bad}", self.name(number))
         self.journaled.restore(number, view)
         return view
+
+    def prefetch(self, number: int) -> None:
+        with suppress(RuntimeError):  # no thread is available, and `read` works without
+            threading.Thread(target=_load_file, args=(self.name(number),), name="log-prefetch", daemon=True).start()
+
+    def uncache(self, number: int) -> None:
+        with open(self.name(number), "rb", buffering=0) as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     @cached_property
     def journaled(self) -> journal.JournaledAppends:

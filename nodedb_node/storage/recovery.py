@@ -20,6 +20,7 @@ from nodedb_node.storage.directory import LogDirectory, SegmentFiles
 from nodedb_node.storage.journal import SESSION_VERSION, JournaledAppends
 
 BATCH_RECORDS = 4096
+SHORT_LOG_SEGMENTS = 4  # so many are read without hints to the page cache; the newest ones may not be durable
 
 Progress = Callable[[int, int], None]  # is called with the number of finished segments, and the number of all
 
@@ -113,6 +114,9 @@ class RecoveredLog:
         for done, known in enumerate(needed):
             on_progress(done, len(needed))
             view = self.source.read(known.header.number)
+            if len(needed) - done > SHORT_LOG_SEGMENTS:
+                self.source.uncache(known.header.number)  # or the replayed rows would push out the unread segments
+                self.source.prefetch(needed[done + 1].header.number)
             off[0] = 0
             while off[0] < known.stop_off:
                 n = self.wal_index.entries(known.header, view, known.stop_off, floor, off, array, cap)
@@ -157,6 +161,8 @@ def index_all_segments(recovered: RecoveredLog, on_progress: Progress = ignore_p
     for at, number in enumerate(numbers):
         if number != numbers[0] + at:
             raise LogDamaged(source.name(numbers[0] + at), 0, "the file is missing, but later segments exist")
+        if len(numbers) - at > SHORT_LOG_SEGMENTS:
+            source.prefetch(numbers[at + 1])
         _index_segment(recovered, number)
         on_progress(at + 1, len(numbers))
     if isinstance(source, LogDirectory):

@@ -42,6 +42,12 @@ class SimSegments:
         assert number == max(self.files)
         del self.files[number], self.durable[number]
 
+    def prefetch(self, number: int) -> None:
+        pass
+
+    def uncache(self, number: int) -> None:
+        pass
+
     def release(self) -> None:
         pass
 

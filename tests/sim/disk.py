@@ -50,6 +50,12 @@ class SimDisk:
     def remove(self, number: int) -> None:
         del self.files[number]
 
+    def prefetch(self, number: int) -> None:
+        pass
+
+    def uncache(self, number: int) -> None:
+        pass
+
     def release(self) -> None:
         pass
 

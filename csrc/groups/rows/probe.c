@@ -33,6 +33,8 @@ static bool may_read_from_disk(const probe *p, uint32_t vshard)
 {
     if (!nd_store_vshard_has_cold_data(p->e->store, vshard))
         return false;
+    if (p->replay_index && p->replay_index <= nd_store_applied_index(p->e->store, vshard))
+        return false;
     const group *g = vshard_group(p->e, vshard);
     return !g->halted && !g->damaged && (p->follows || p->stale || !g->shared || g->leads);
 }

@@ -35,6 +35,7 @@ typedef struct probe {
     bool follows; /* set when a follower checks a replicated log entry; groups led elsewhere are then not skipped */
     bool stale;   /* the client may read from followers */
     bool ahead;   /* the command is further back in a pipeline, so it gets few probes */
+    uint64_t replay_index; /* of the entry that is being replayed, which a vShard may already include; else 0 */
 } probe;
 
 /* Lists the rows that a command needs from disk, including those of the commands and keys nested in an internal
