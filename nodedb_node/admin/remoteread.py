@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from typing import Any
 
 from starlette.requests import ClientDisconnect, Request
@@ -34,7 +34,9 @@ from nodedb_node.partition import VSHARDS
 PATH = "/api/v1/read"
 CONTENT_TYPE = "application/x-protobuf"
 AT_ONCE = 32  # requests whose responses are in memory; the others wait
-LARGE_AT_ONCE = 2  # the same for responses in files, so that small ones do not wait for them
+LARGE_AT_ONCE = 2  # responses that are being built in files; the others wait
+LARGE_MAX = 64  # those, with the ones that wait or are being sent; further ones are refused
+SERIES_MAX = 1_000_000  # of a query, which takes about 70 bytes of memory for each
 PAUSE_PER_STEP = 2  # while samples are written, a large read pauses so many times as long as it has worked
 SECONDS_MAX = 55.0  # Prometheus times out after a minute
 STALLED_S = 10.0  # a client that takes nothing for so long loses its response
@@ -58,7 +60,7 @@ class RemoteRead:
         self._place = place
         self._no_writes = no_writes
         self._connect, self._only_tls = connect, only_tls
-        self._room, self._large_room = asyncio.Semaphore(AT_ONCE), asyncio.Semaphore(LARGE_AT_ONCE)
+        self._admission = Admission()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async with AsyncExitStack() as until_sent:
@@ -88,15 +90,14 @@ class RemoteRead:
         connected = await self._connect(users.parse_credentials(request, self._only_tls))
         with closing(await AsyncConnection.from_socket(connected)) as worker:
             body = await users.read_body(request, REQUEST_BYTES_MAX, LONG_REQUEST)
-            await until_sent.enter_async_context(self._room)
-            queries, response_type = await asyncio.wrap_future(THREADS.submit(_decode_body, body))
             spool = until_sent.enter_context(closing(Spool(self._place)))
-            response = (ChunkResponse if response_type == wire.STREAMED_CHUNKS else SampleResponse)(spool)
-            pacer = Pacer(spool, self._no_writes, lambda: until_sent.enter_async_context(self._large_room))
-            reader = SeriesReader(worker, request, response, pacer)
-            for query in queries:
-                await reader.add_result(query)
-        return StreamingResponse(response.body(), headers=response.headers)
+            async with self._admission.admit(spool, until_sent) as become_large:
+                queries, response_type = await asyncio.wrap_future(THREADS.submit(_decode_body, body))
+                response = (ChunkResponse if response_type == wire.STREAMED_CHUNKS else SampleResponse)(spool)
+                reader = SeriesReader(worker, request, response, Pacer(spool, self._no_writes, become_large))
+                for query in queries:
+                    await reader.add_result(query)
+                return StreamingResponse(response.body(), headers=response.headers)
 
 
 def _decode_body(body: bytes) -> wire.ReadRequest:
@@ -114,6 +115,32 @@ def _select_series(query: wire.Query, listed: list[Any]) -> list[Series]:
     """Applies all matchers. It runs in a thread, since a regular expression may be slow."""
     labels = (dict(zip(words[::2], words[1::2], strict=True)) for words in listed[1::2])
     return [series for series in zip(listed[::2], labels, strict=True) if query.selects(series[1])]
+
+
+class Admission:
+    """Bounds the memory of all reads. A small read never waits for a large one, and a large one never for a client."""
+
+    def __init__(self) -> None:
+        self._small = asyncio.Semaphore(AT_ONCE)
+        self._large = asyncio.Semaphore(LARGE_MAX)
+        self._building = asyncio.Semaphore(LARGE_AT_ONCE)
+
+    @asynccontextmanager
+    async def admit(self, spool: Spool, until_sent: AsyncExitStack) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+        """The block builds a response. It gets the function to await when that outgrows memory."""
+        while_small = await until_sent.enter_async_context(AsyncExitStack())
+        await while_small.enter_async_context(self._small)
+
+        async def become_large() -> None:
+            if self._large.locked():
+                raise HttpError(503, f"{LARGE_MAX} large reads are under way: try again later")
+            await until_sent.enter_async_context(self._large)
+            await spool.spill()
+            await while_small.aclose()
+            await until_built.enter_async_context(self._building)
+
+        async with AsyncExitStack() as until_built:
+            yield become_large
 
 
 class Pacer:
@@ -147,9 +174,11 @@ class SeriesReader:
     def __init__(self, worker: AsyncConnection, request: Request, response: ReadResponse, pacer: Pacer) -> None:
         self._worker, self._request = worker, request
         self._response, self._pacer = response, pacer
+        self._label_hashes = set[int]()  # of the present query's series
 
     async def add_result(self, query: wire.Query) -> None:
         self._response.begin_query()
+        self._label_hashes.clear()
         vshard, labels = 0, query.required_labels()
         while vshard < VSHARDS and query.first <= query.last:
             *listed, vshard = await self._ask("nd.match", vshard, query.first, "LABELS", *labels)
@@ -164,15 +193,33 @@ class SeriesReader:
             counts, times, values = await self._ask("nd.page", PAGE_SAMPLES, resume, query.first, query.last, *keys)
             newest = int.from_bytes(times[-8:], "little")
             continues = len(times) == 8 * PAGE_SAMPLES and newest < query.last  # the page's last series may have more
+            if query.lists_series:
+                counts, times, values = wire.first_samples(counts, times, values)
+                continues = False
             parts = [*self._response.encode_page(counts, times, values)]
             for number, samples in enumerate(parts, 1):
                 if samples:
+                    if number > 1 or resume == query.first:
+                        self._require_new_labels(*series[done])
                     self._response.add_samples(series[done][1], samples)
                 if number < len(parts) or not continues:
                     self._response.end_series()
                     done += 1
             resume = newest + 1 if continues else query.first
             await self._pacer.end_step()
+
+    def _require_new_labels(self, key: bytes, labels: dict[bytes, bytes]) -> None:
+        """RENAME or COPY can leave two keys with equal labels, and Prometheus would count both. Series that are
+        no metrics often share their labels, and are all returned."""
+        if b"__name__" not in labels:
+            return
+        labels_hash = hash(wire.label_order_key(labels))
+        if labels_hash in self._label_hashes:
+            name = key.decode(errors="backslashreplace")
+            raise HttpError(409, f"two series have the labels of {name}: delete one, or change its labels by TS.ALTER")
+        if len(self._label_hashes) == SERIES_MAX:
+            raise SpoolFull(f"{SERIES_MAX:,} series")
+        self._label_hashes.add(labels_hash)
 
     async def _ask(self, *words: str | bytes | int) -> Any:
         """Runs a form of TS.MRANGE. It outlasts a change of leaders, because Prometheus does not repeat a read."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Protocol
 
@@ -121,5 +122,9 @@ class ChunkResponse:
         """Each frame names its query, so nothing marks the end."""
 
     def body(self) -> AsyncIterator[bytes]:
+        """Frees the labels, since a slow client may take long."""
         self._frames.sort()
-        return self._spool.pieces((offset, length) for _, _, offset, length in self._frames)
+        offsets = array("Q", [offset for _, _, offset, _ in self._frames])
+        lengths = array("Q", [length for _, _, _, length in self._frames])
+        self._frames.clear()
+        return self._spool.pieces(zip(offsets, lengths, strict=True))

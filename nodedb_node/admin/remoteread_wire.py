@@ -6,8 +6,10 @@ A response is built from pieces that are never joined or compressed, so its size
 from __future__ import annotations
 
 import math
+from array import array
 from collections.abc import Callable, Iterator, Mapping
-from functools import lru_cache, partial
+from functools import lru_cache
+from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 from nodedb_node.admin.regex_values import values_of_regex
@@ -45,6 +47,7 @@ class Query(NamedTuple):
     first: int
     last: int
     matchers: list[Matcher]
+    lists_series: bool  # the client uses only the labels
 
     def required_labels(self) -> list[bytes]:
         """What the label index can look up: for each label its name, the number of its values, and these. Workers of
@@ -121,15 +124,16 @@ def decode_request(data: bytes) -> ReadRequest:
     count = sum(len(query.strings(3)) for query in queries)
     if count > MATCHERS_MAX:
         raise Unsupported(f"a request may have {MATCHERS_MAX} matchers")
-    decode = partial(_decode_matcher, REGEX_BYTES // max(count, 1))
-    return ReadRequest([Query(*_wanted_times(one), [*map(decode, one.strings(3))]) for one in queries], known[0])
+    return ReadRequest([_decode_query(REGEX_BYTES // max(count, 1), query) for query in queries], known[0])
 
 
-def _wanted_times(query: Message) -> tuple[int, int]:
+def _decode_query(regex_bytes: int, query: Message) -> Query:
     """Prometheus gives every selector the times of the whole expression, and its own times only as hints."""
     hints = Message(query.string(4))
     first = max(0, query.integer(1), hints.integer(3))
-    return first, min([query.integer(2), *hints.integers(4)[-1:]])
+    last = min([query.integer(2), *hints.integers(4)[-1:]])
+    matchers = [_decode_matcher(regex_bytes, data) for data in query.strings(3)]
+    return Query(first, last, matchers, lists_series=hints.string(2) == b"series")
 
 
 def _decode_matcher(regex_bytes: int, data: bytes) -> Matcher:
@@ -194,6 +198,17 @@ def _with_stale_marks(values: bytes) -> bytearray:
             if number != number and bits[at] != NAN_BITS:
                 bits[at] = STALE_BITS
     return marked
+
+
+def first_samples(counts: bytes, times: bytes, values: bytes) -> tuple[bytes, bytes, bytes]:
+    """Reduces a page to the first sample of each series."""
+    bounds = [*pairwise(accumulate(memoryview(counts).cast("I"), initial=0))]
+    firsts = [slice(8 * start, 8 * start + 8) for start, end in bounds if start < end]
+    return (
+        array("I", [start < end for start, end in bounds]).tobytes(),
+        b"".join([times[first] for first in firsts]),
+        b"".join([values[first] for first in firsts]),
+    )
 
 
 def encode_samples(counts: bytes, times: bytes, values: bytes) -> Iterator[bytearray]:

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import random
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 
 import pytest
 import re2
@@ -93,4 +93,30 @@ def test_only_a_large_read_gives_way_to_writes(tmp_path, small, monkeypatch):
             await step
 
     monkeypatch.setattr(remoteread, "PAUSE_PER_STEP", 1e9)
+    asyncio.run(check())
+
+
+def test_large_reads_wait_or_are_refused_and_leave_room_for_small_ones(tmp_path, small):
+    async def check():
+        admission, building = remoteread.Admission(), []
+
+        async def read(size):
+            async with AsyncExitStack() as until_sent:
+                held = until_sent.enter_context(closing(Spool(lambda: SpoolPlace(str(tmp_path), 0))))
+                async with admission.admit(held, until_sent) as become_large:
+                    held.append(bytes(size))
+                    if held.is_large:
+                        await become_large()
+                        building.append(held)
+                        await may_end.wait()
+
+        may_end = asyncio.Event()
+        large_reads = [asyncio.create_task(read(200)) for _ in range(remoteread.LARGE_MAX + 1)]
+        await asyncio.wait_for(read(10), 10)
+        (refused,), others = await asyncio.wait(large_reads, timeout=10, return_when=asyncio.FIRST_COMPLETED)
+        assert refused.exception().status == 503 and len(building) == remoteread.LARGE_AT_ONCE
+        may_end.set()
+        await asyncio.gather(*others)
+        assert len(building) == remoteread.LARGE_MAX
+
     asyncio.run(check())

@@ -30,12 +30,18 @@ def encode_matcher(name: str, operator: str, value: str) -> bytes:
 
 
 def request(
-    *queries: Sequence[Matcher], first: int = 0, last: int = EVER, hints: Any = None, chunks: bool = False
+    *queries: Sequence[Matcher],
+    first: int = 0,
+    last: int = EVER,
+    hints: Any = None,
+    function: str = "",
+    chunks: bool = False,
 ) -> bytes:
-    """hints: the first and last time of the selector."""
+    """hints: the first and last time of the selector. function: the hint of what is done with the samples."""
     times = b"\x08" + encode_varint(first) + b"\x10" + encode_varint(last)
     if hints:
-        times += encode_field(4, b"\x18" + encode_varint(hints[0]) + b"\x20" + encode_varint(hints[1]))
+        hinted_times = b"\x18" + encode_varint(hints[0]) + b"\x20" + encode_varint(hints[1])
+        times += encode_field(4, encode_field(2, function.encode()) + hinted_times)
     body = b"".join(encode_field(1, times + b"".join(encode_matcher(*one) for one in query)) for query in queries)
     return pyarrow.compress(body + (encode_field(2, b"\1\0") if chunks else b""), "snappy", asbytes=True)
 

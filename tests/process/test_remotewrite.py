@@ -2,10 +2,12 @@
 # Proves: M17
 
 import asyncio
+import http.client
 import os
 import signal
 import struct
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 
 import httpx
 import pytest
@@ -14,7 +16,7 @@ from starlette.applications import Starlette
 from starlette.routing import Route
 
 from nodedb_node.admin.door import LoginRefused
-from nodedb_node.admin.remoteread import PAGE_SAMPLES
+from nodedb_node.admin.remoteread import LARGE_AT_ONCE, PAGE_SAMPLES
 from nodedb_node.admin.remotewrite import RemoteWrite
 from tests.clients import remoteread
 from tests.clients import remotewrite as made
@@ -158,6 +160,44 @@ def test_large_responses_are_whole_and_their_chunks_are_sorted(node: Node) -> No
     assert sorted(found, key=lambda series: sorted(series[0].items())) == [(labels, [(1, 1)]) for labels in written]
     frames = remoteread.frames(node.http_port, [query], [query, ("b", "=", "1")])
     assert [frame[:2] for frame in frames] == [*((0, labels) for labels in written), (1, written[1])]
+
+
+def test_slow_clients_of_large_responses_hold_up_no_other_read(node: Node) -> None:
+    """If they did, the last response would begin only when the first client has lost its own."""
+    written = [({"__name__": "bulky", "text": f"{n:60000}"}, [(1, 1)]) for n in range(200)]
+    assert send(node, made.request_v1(*written)).status_code == 204
+    with ExitStack() as stack:
+        responses = []
+        for _ in range(LARGE_AT_ONCE + 1):
+            link = stack.enter_context(closing(http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=60)))
+            link.request("POST", "/api/v1/read", remoteread.request([("__name__", "=", "bulky")]), made.FIRST)
+            responses.append(link.getresponse())
+        assert all(len(response.read()) > 200 * 60000 for response in responses)
+
+
+@both_responses
+def test_two_series_with_equal_labels_are_refused(node: Node, fetch) -> None:
+    """Prometheus would count both."""
+    name = f"twin_{fetch.__name__}"
+    assert send(node, made.request_v1(({"__name__": name}, [(1, 10)]))).status_code == 204
+    with redis.RedisCluster("127.0.0.1", node.port) as link:
+        (key,) = link.keys(f"{name}:*", target_nodes=link.ALL_NODES)
+        link.rename(key, b"{%s}:renamed" % key)
+    assert send(node, made.request_v1(({"__name__": name}, [(2, 20)]))).status_code == 204
+    with pytest.raises(httpx.HTTPStatusError) as refusal:
+        fetch(node.http_port, ("__name__", "=", name))
+    assert refusal.value.response.status_code == 409 and key in refusal.value.response.content
+    assert fetch(node.http_port, ("__name__", "=", name), first=2) == [({"__name__": name}, [(2, 20)])]
+
+
+@both_responses
+def test_a_listing_of_series_gets_one_sample_of_each(node: Node, fetch) -> None:
+    lengths = {"long": 2 * PAGE_SAMPLES, "short": 20, "ended": 5}
+    for kind, length in lengths.items():
+        samples = [(ts, ts) for ts in range(1, 1 + length)]
+        assert send(node, made.request_v1(({"__name__": "listed", "kind": kind}, samples))).status_code == 204
+    listed = fetch(node.http_port, ("__name__", "=", "listed"), hints=(10, remoteread.EVER), function="series")
+    assert {labels["kind"]: samples for labels, samples in listed} == {"long": [(10, 10)], "short": [(10, 10)]}
 
 
 def test_users_read_what_they_may(node: Node) -> None:
