@@ -65,8 +65,10 @@ local function visible(key)
   return blob and blob ~= SAME and blob or committed(key, at)
 end
 
-local function pending(name) return tonumber(call('ZSCORE', due, name) or 0) > now end
-local function lapsed(blob) return blob ~= '' and blob ~= SAME and not pending(blob) end
+local function due_time(name) return tonumber(call('ZSCORE', due, name) or 0) end
+local function pending(name) return due_time(name) > now end
+-- An overdue blob is whole until `prune` hands it out, and sets its time to 0. So a jump of the date fails no write.
+local function lapsed(blob) return blob ~= '' and blob ~= SAME and due_time(blob) == 0 end
 
 -- An error if the stage can no longer be used.
 local function stage_error()

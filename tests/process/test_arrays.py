@@ -193,6 +193,25 @@ def test_a_transaction_that_has_ended_or_expired_takes_no_writes(store, link):
     assert array[:].tolist() == [1, 0]
 
 
+def test_a_write_outlasts_a_jump_of_the_date_unless_its_tiles_are_pruned(store, link, monkeypatch):
+    store_blobs, prunes = Dataset.store_blobs, False
+
+    async def store_and_jump(dataset, blobs):
+        await store_blobs(dataset, blobs)
+        let_a_day_pass(link, store)
+        if prunes:
+            await dataset.prune()
+
+    monkeypatch.setattr(Dataset, "register_for_pruning", lambda _: asyncio.sleep(0))  # or the node would prune too
+    array = counters(store, 2)
+    monkeypatch.setattr(Dataset, "store_blobs", store_and_jump)
+    array[0] = 1
+    prunes = True
+    with pytest.raises(ArrayError, match="EXPIRED"):
+        array[1] = 2
+    assert array[:].tolist() == [1, 0]
+
+
 def test_writers_of_one_tile_lose_no_cells_and_readers_see_whole_assignments(store):
     array = zarr.create_array(store, name="t", shape=(4, 6), chunks=(4, 2), dtype="i4")
 
