@@ -1,6 +1,7 @@
 """A graph does not pay for the parts whose nodes have all been deleted."""
 
 import random
+from contextlib import closing
 
 import pytest
 
@@ -28,6 +29,15 @@ def test_scans_and_algorithms_leave_out_emptied_parts():
     assert visited_parts(graph) == [0, 3]
     graph("MATCH (n) DETACH DELETE n")
     assert visited_parts(graph) == [3], "its other ids are still to be used"
+
+
+def test_the_writer_caches_nothing_of_what_it_has_deleted():
+    graph = Session("CREATE (:Kept)")
+    for _ in range(100):
+        graph("CREATE (:User {i: 1})-[:OWNS]->(:Device)")
+        graph("MATCH (user:User)-->(device) DETACH DELETE user, device")
+    with closing(graph.process.view()) as view:
+        assert len(view.cache.young) < 50, list(view.cache.young.items())[-20:]
 
 
 def test_parts_that_an_older_version_has_emptied_are_found_later(monkeypatch):

@@ -50,8 +50,11 @@ class GraphCache:
             self.changed_at.update(dict.fromkeys(cells, version))
         self.version = version
         for cell in cells:
-            self.young.pop(cell, None)
-            self.old.pop(cell, None)
+            self.drop_cell(cell)
+
+    def drop_cell(self, cell: Cell) -> None:
+        self.young.pop(cell, None)
+        self.old.pop(cell, None)
 
     def remove_reader(self, version: int) -> None:
         """Unregisters a reader of this version, and drops history that no reader needs. The caller holds the lock."""
@@ -147,13 +150,18 @@ class CacheManager:
                 cache.journal_bytes = anchor.journal_bytes
 
     def apply_commit(self, cache: GraphCache, base: int, anchor: Anchor, changed: Mapping[Cell, Any]) -> None:
-        """Updates the cache with the cells that this process has committed on top of version `base`."""
+        """Updates the cache with the cells that this process has committed on top of version `base`. Deleted cells are
+        only dropped, since few are read again."""
         with self.lock:
             if cache.version == base:
                 cache.advance_to_version(anchor.visible, changed)
                 cache.journal_bytes = anchor.journal_bytes
             if cache.version == anchor.visible:
-                self._add_cells(cache, changed.items())
+                self._add_cells(cache, [(cell, value) for cell, value in changed.items() if value is not None])
+            for cell, value in changed.items():
+                if value is None and cell[:1] == layout.NODE:  # its lists were read, but an empty one has not changed
+                    cache.drop_cell(layout.OUT + cell[1:])
+                    cache.drop_cell(layout.IN + cell[1:])
 
     def add_fetched_cells(self, cache: GraphCache, version: int, cells: Mapping[Cell, Any]) -> dict[Cell, Any]:
         """Caches the cells that a reader of this version has fetched. Returns those that have changed since."""
