@@ -79,7 +79,8 @@ class ProcessTransport:
         self.credentials: Credentials | None = None
         self._opening: asyncio.Future[None] | None = None
         self._failed_at = 0.0
-        self._renew_at = float("inf")
+        self._renewal_date_s = float("inf")  # by the wall clock, like the expiry of certificates and pins
+        self._forced_renewal_at = float("inf")
         self._reload_error = ""  # the last logged failure to reload the certificates
         self._stale = True
         self._draining = self._refused_as_outdated = False
@@ -245,8 +246,8 @@ class ProcessTransport:
             if self.credentials.reload():
                 endpoint.reverify_peers()
             if self.credentials.own().certificate != shown:
-                self._renew_at = time.monotonic() + SESSIONS_RENEWED_S
-            if time.monotonic() >= self._renew_at:
+                self._renewal_date_s = time.time() + SESSIONS_RENEWED_S
+            if time.time() >= self._renewal_date_s:
                 self._renew_sessions(endpoint)
             self._reload_error = ""
         except (OSError, StartError, ValueError) as error:
@@ -265,8 +266,9 @@ class ProcessTransport:
             self._publish_status(endpoint)
 
     def _renew_sessions(self, endpoint: Endpoint) -> None:
-        if not endpoint.renew_sessions(by_force=time.monotonic() >= self._renew_at + SUCCESSORS_AWAITED_S):
-            self._renew_at = float("inf")
+        self._forced_renewal_at = min(self._forced_renewal_at, time.monotonic() + SUCCESSORS_AWAITED_S)
+        if not endpoint.renew_sessions(by_force=time.monotonic() >= self._forced_renewal_at):
+            self._renewal_date_s = self._forced_renewal_at = float("inf")
             log.info("all sessions use the new certificate")
 
     def _stop_if_outdated(self, reason: str) -> None:
