@@ -189,7 +189,8 @@ class LivenessMonitor:
     def _on_datagram(self, datagram: bytes, source: Address) -> None:
         found = self._codec.decode(datagram, lambda sender, life: self._is_duplicate_node(sender, life, source))
         if isinstance(found, DropReason):
-            self.refusals[found] += 1
+            if not (found is DropReason.REPLAYED and self._arrives_twice(source)):
+                self.refusals[found] += 1
             return
         sender, message = found
         self._starting.pop(sender, None)
@@ -201,6 +202,10 @@ class LivenessMonitor:
             self._record_source_address(sender, source)
         self._detector.receive(sender, message, _now_us())
         self._send_pending_messages((sender, source))
+
+    def _arrives_twice(self, source: Address) -> bool:
+        tunnels = self._endpoint.tunnels if self._endpoint else None
+        return tunnels is not None and tunnels.doubles_datagrams_of((source.host, source.port))
 
     def _record_source_address(self, sender: int, source: Address) -> None:
         """Notes a datagram's source. If that address is new, connects to it to exchange addresses (discovery.py)."""

@@ -78,6 +78,10 @@ class Tunnels:
             if is_handshake or not contact.awaits_handshake:
                 contact.silent_since_s, contact.awaits_handshake = None, False
 
+    def doubles_datagrams_of(self, address: Address) -> bool:
+        """Whether the peer's datagrams may arrive twice, by UDP and by a tunnel."""
+        return address in self._tunnels
+
     def dial_stalled_peers(self) -> None:
         """Opens tunnels for the sessions whose data does not arrive. The owner calls it periodically."""
         for path in self._paths():

@@ -3,6 +3,7 @@
 # Proves: M24, M40
 
 import os
+import re
 import shutil
 import signal
 import socket
@@ -67,6 +68,13 @@ def all_alive(cluster):
 
 def node_list(cluster, node):
     return run_verb("node", "list", "--data-dir", str(cluster.data_dir(node)))
+
+
+def has_lane(cluster, node, other):
+    """Whether the workers of these nodes are connected, by the first one's log."""
+    peer = cluster.document(other).node_id
+    events = re.findall(f'process=worker-0 msg="peer (up|down)" peer={peer} lane=1 ', cluster.log_of(node))
+    return events[-1:] == ["up"]
 
 
 @contextmanager
@@ -148,9 +156,9 @@ def test_blocked_consumers_are_served_behind_a_cut_link(cluster, own_network):
         for consumer, command in zip(consumers, [*commands, ("BLPOP", retyped, 0)], strict=True):
             consumer.send(command)
         wait_for(lambda: b"blocked_clients:5" in producer.call("INFO", "clients"), "the consumers to block", WAIT_S)
-        losses = cluster.log_of(node).count("peer down")
+        wait_for(lambda: has_lane(cluster, node, row.leader), "the lane to return after an earlier cut", WAIT_S)
         with cut(cluster, node, row.leader):
-            wait_for(lambda: cluster.log_of(node).count("peer down") > losses, "the lane to end", WAIT_S)
+            wait_for(lambda: not has_lane(cluster, node, row.leader), "the lane to end", WAIT_S)
             assert producer.call("SET", retyped, "text") == b"OK"
             assert producer.call("BLPOP", retyped, 0).kind == "WRONGTYPE"
             assert producer.call("RPUSH", jobs, "a", "b", "c") == 3
@@ -223,6 +231,8 @@ def test_a_cluster_forms_and_heals_without_udp_and_returns_to_it(tmp_path, own_n
         wait_for(lambda: nodes_on_tcp() == 3, "the warnings", WAIT_S)
         run("iptables", "-D", *rule)
         wait_for(lambda: not nodes_on_tcp(), "the return to UDP", WAIT_S)
+        replays = [found.node(node).metric('swim_refusals_total{reason="replayed"}') for node in (1, 2)]
+        assert replays == [0, 0], "a datagram that comes by both UDP and TCP is no replay"
     finally:
         run("iptables", "-F", "INPUT")
         down(found)
