@@ -106,9 +106,16 @@ def test_client_kill_does_not_deny_its_effect_when_a_process_hangs(
 
 
 def test_a_slow_catalog_query_reports_its_timeout(clients: list[psycopg.Connection]) -> None:
+    clients[0].execute("SELECT count(*) FROM pg_type")  # so that the time is not spent on building the catalog
     clients[0].execute("SET statement_timeout = 300")
     with pytest.raises(psycopg.errors.QueryCanceled, match="statement timeout"):
-        clients[0].execute(f"SELECT max(a.oid + f.oid) FROM {', '.join(f'pg_type {one}' for one in 'abcdefgh')}")
+        clients[0].execute("SELECT max(n % typlen) FROM pg_type, generate_series(1, 1000000000000) AS numbers(n)")
+
+
+def test_a_large_catalog_query_reports_its_own_memory_limit(clients: list[psycopg.Connection]) -> None:
+    tables = ", ".join(f"pg_type {alias}" for alias in "abcdefgh")
+    with pytest.raises(psycopg.errors.OutOfMemory, match="system catalog may use only 64MB"):
+        clients[0].execute(f"SELECT max(a.oid + f.oid) FROM {tables}")
 
 
 def test_a_cancel_request_finds_its_process(node: Node, clients: list[psycopg.Connection]) -> None:

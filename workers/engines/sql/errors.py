@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Self
 
 CANCELLED = "57014", "canceling statement due to user request"
+OUT_OF_MEMORY = "53200"
 NOT_BOOLEAN = "a condition must be of type boolean"
 
 

@@ -20,6 +20,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from workers.engines.sql.database import JSONB, LOCK, bind_read_only, connect, fetch_typed_result, to_sql_error
+from workers.engines.sql.errors import OUT_OF_MEMORY, SqlError
 from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import CLOSED
@@ -124,7 +125,10 @@ class CatalogView(CancellableTask):
                     name_array_column_positions(question),
                 )
         except duckdb.Error as error:
-            raise to_sql_error(error) from None
+            failure = to_sql_error(error)
+            if failure.code == OUT_OF_MEMORY:  # no setting raises this limit
+                failure = SqlError(OUT_OF_MEMORY, f"a query of the system catalog may use only {MEMORY} of memory")
+            raise failure from None
 
 
 def _format_catalog_arrays(rows: pa.Table, of_names: list[int]) -> pa.Table:

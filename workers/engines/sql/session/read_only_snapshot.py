@@ -15,7 +15,7 @@ from contextlib import suppress
 
 from nodedb_node.membership import levels
 from workers.engines.sql.database import NotInMemory, to_sql_error
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.errors import OUT_OF_MEMORY, SqlError
 from workers.engines.sql.run.exchange import STREAM_LIFE_MS
 from workers.engines.sql.run.peers import QueryParticipants
 from workers.engines.sql.schema.table import Table
@@ -30,7 +30,6 @@ AGE_MAX_MS = STREAM_LIFE_MS
 LEASE_MS = 60_000
 RENEWAL_S = 15.0
 TOO_OLD = "72000", f"snapshot too old: a transaction can keep it for {AGE_MAX_MS // 60_000} minutes"
-OUT_OF_MEMORY = "53200"
 _leases = set[asyncio.Task[None]]()  # the loop holds its tasks only weakly
 
 
