@@ -1,6 +1,7 @@
 """How sessions end when their node sends them away."""
 
 import asyncio
+import time
 
 import psycopg
 import pytest
@@ -84,6 +85,28 @@ def test_a_connection_that_a_pool_has_just_checked_serves_one_more_transaction(m
             draining = await begin_drain(port, server)
             assert await value(client, "SELECT count(*) FROM users WHERE age < %s", 7) == 7
             await draining
+
+    run(work)
+
+
+@pytest.mark.parametrize("stalls_before_check", [False, True])
+def test_a_stall_of_the_server_does_not_use_up_the_time_after_a_check(monkeypatch, stalls_before_check):
+    checked_s = 0.5
+    monkeypatch.setattr("workers.engines.sql.pgwire.server.CHECKED_S", checked_s)
+
+    async def work(port, server):
+        reader, writer = await log_in(port)
+        draining = asyncio.create_task(server.drain(DrainSessions("go elsewhere", NEVER_S, NEVER_S)))
+        await asyncio.sleep(0)
+        if stalls_before_check:
+            writer.write(query(""))
+            time.sleep(checked_s)  # the stall, since the server shares this loop
+            await reader.readuntil(wire.ready_for_query("I"))
+        writer.write(query("SELECT 'in time'"))
+        time.sleep(checked_s)
+        assert b"in time" in await reader.read()
+        await draining
+        writer.close()
 
     run(work)
 

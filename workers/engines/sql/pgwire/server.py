@@ -65,7 +65,7 @@ ENDING = SqlError("57P01", "the node is shutting down: reconnect in a moment")
 KILLED = SqlError("57P01", "terminating connection due to administrator command")
 REVOKED = SqlError("28000", "terminating connection because its certificate was revoked")
 LOCK_LOST = SqlError(*ADVISORY_LOST)
-CHECKED_S = 0.25  # how long a drain keeps a connection that a pool has just checked
+CHECKED_S = 1.0  # how long after the reply to a pool's check a drain keeps the connection
 TERMINATION = DrainSessions(KILLED.message, transactions_s=0, commits_s=2.0)
 PID_BYTES = 4
 SECRET_BYTES = 4
@@ -207,7 +207,7 @@ class Client(asyncio.Protocol):
         self._paused = self._gone = False
         self._user: str | None = None  # set when a login begins, since the user may be deleted during it
         self._opened_s = time.monotonic()
-        self._idle_since_s = 0.0
+        self._replied_s = 0.0
         self._request: Request | None = None  # what the task is doing
         self._farewell: SqlError | None = None  # set when the session has to end
         self.is_overdue = False  # its transaction may not go on
@@ -339,13 +339,21 @@ class Client(asyncio.Protocol):
         self._farewell = farewell
         self._protocol.is_ending = True
         self._protocol.honors_check = True
-        idle_s = self._loop.time() - self._idle_since_s if isinstance(self._request, AwaitInput) else 0
-        self._loop.call_later(max(0, CHECKED_S - idle_s), self._expire_check)
+        self._expire_check()
         self._end_wait_for_input()
 
     def _expire_check(self) -> None:
-        self._protocol.honors_check = False
-        self._end_wait_for_input()
+        """Waits until the client has been silent for CHECKED_S. This process's own delays do not count."""
+        if self._gone:
+            return
+        is_waiting = self._input is not None and not self._input.done()
+        is_silent = is_waiting and not _count_queued_bytes(self._tcp_transport, termios.FIONREAD)
+        left_s = self._replied_s + CHECKED_S - self._loop.time() if is_silent else CHECKED_S
+        if left_s > 0:
+            self._loop.call_later(left_s, self._expire_check)
+        else:
+            self._protocol.honors_check = False
+            self._end_wait_for_input()
 
     def interrupt_transaction(self) -> None:
         """Fails the running statement and all later ones. A commit that has begun goes on, and gets its reply."""
@@ -416,6 +424,7 @@ class Client(asyncio.Protocol):
         if self._protocol.written and not self._gone:
             self._transport.write(b"".join(self._protocol.written))
             self._protocol.written.clear()
+            self._replied_s = self._loop.time()
 
     def _start_request(self, question: Request) -> Awaitable[Any]:
         if isinstance(question, AwaitInput):
@@ -496,7 +505,6 @@ class Client(asyncio.Protocol):
     async def _await_input(self) -> None:
         self._flush()
         self._input = self._loop.create_future()
-        self._idle_since_s = self._loop.time()
         if self._paused:
             self._resume_reading()
         limit_ms, fault = self._protocol.idle_limit
@@ -557,10 +565,16 @@ def _shorten(text: str, bytes_max: int) -> str:
 def _has_undelivered_output(transport: asyncio.Transport) -> bool:
     if transport.is_closing():
         return False
-    unacknowledged = bytearray(4)
-    with suppress(OSError):  # some sandboxes lack the request
-        fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.TIOCOUTQ, unacknowledged)
-    return transport.get_write_buffer_size() + int.from_bytes(unacknowledged, sys.byteorder) > 0
+    return transport.get_write_buffer_size() + _count_queued_bytes(transport, termios.TIOCOUTQ) > 0
+
+
+def _count_queued_bytes(transport: asyncio.Transport, request: int) -> int:
+    """Asks the kernel for the length of one of the socket's queues."""
+    count = bytearray(4)
+    if not transport.is_closing():
+        with suppress(OSError):  # some sandboxes lack the request
+            fcntl.ioctl(transport.get_extra_info("socket").fileno(), request, count)
+    return int.from_bytes(count, sys.byteorder)
 
 
 def _format_address(address: tuple[str, int] | None) -> str:
