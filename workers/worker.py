@@ -379,14 +379,16 @@ class Worker:
         if self.link.members is not None and self._is_catching_up() and now_us() < end_us:
             self.loop.call_later(LEADERS_LOOK_S, self._serve_once_leaders_known, end_us)
         else:
-            self._listeners.listen(
-                lambda: not self.shm.is_other_worker_away(self.boot.worker, self.boot.workers, now_us())
-            )
+            self._listeners.listen(self._are_other_processes_running)
             self.http_clients = HttpClients(self.boot, self.engine, self.access, self.sessions.sql.enter, self.loop)
             self.sessions.sql.start_postgres_port()
             if self.boot.ports.sentinel and self.boot.worker == 0:
                 self.sentinel = self._build_sentinel()
             self._start_serving()
+
+    def _are_other_processes_running(self) -> bool:
+        is_worker_away = self.shm.is_other_worker_away(self.boot.worker, self.boot.workers, now_us())
+        return self.shm.is_control_ready and not is_worker_away
 
     def _is_catching_up(self) -> bool:
         if self.log.leaderless or self.log.behind:

@@ -27,7 +27,12 @@ from nodedb_node.admin.guard import TRUSTED
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.admin.page import build_page
 from nodedb_node.admin.query import QueryEndpoint
-from nodedb_node.admin.readiness import ReadinessCheck, run_readiness_checks, without_excluded_checks
+from nodedb_node.admin.readiness import (
+    ReadinessCheck,
+    is_starting_or_stopping,
+    run_readiness_checks,
+    without_excluded_checks,
+)
 from nodedb_node.admin.remotewrite import PATH, Enter, RemoteWrite
 from nodedb_node.admin.spool import SpoolPlace
 from nodedb_node.admin.status import StatusDocument
@@ -102,12 +107,14 @@ class HttpEndpoints:
 
     async def get_readyz(self, request: Request) -> Response:
         names = frozenset(name for text in request.query_params.getlist("exclude") for name in text.split(",") if name)
-        checks = run_readiness_checks(self._facts())
+        facts = self._facts()
+        checks = run_readiness_checks(facts)
         counted = without_excluded_checks(checks, names)
         ok = all(check.ok for check in counted)
         verbose = request.scope.get(TRUSTED, False) and ("verbose" in request.query_params or not ok)
         text = _format_checks(checks, names, ok) if verbose else "ok\n" if ok else "not ready\n"
-        return PlainTextResponse(text, status_code=200 if ok else 503)
+        is_transient = "transient-404" in request.query_params and is_starting_or_stopping(facts)
+        return PlainTextResponse(text, status_code=200 if ok else 404 if is_transient else 503)
 
     async def get_stopz(self, _: Request) -> Response:
         try:

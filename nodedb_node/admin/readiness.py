@@ -22,6 +22,8 @@ from nodedb_node.placement.planner import format_numbered
 HALTED_SHOWN_MAX = 4
 STORE_STALL_S = 60
 """How long a due checkpoint may write nothing. A backlog alone fails no check, because all replicas have the same."""
+STARTING_US = 30_000_000
+"""For how long after its start an unready node is expected to become ready."""
 
 
 class ReadinessCheck(Struct, frozen=True):
@@ -63,6 +65,11 @@ def run_readiness_checks(facts: NodeFacts) -> tuple[ReadinessCheck, ...]:
 def without_excluded_checks(checks: tuple[ReadinessCheck, ...], names: frozenset[str]) -> tuple[ReadinessCheck, ...]:
     """The checks that count when `names` are left out."""
     return tuple(check for check in checks if check.name not in names)
+
+
+def is_starting_or_stopping(facts: NodeFacts) -> bool:
+    """Whether an unready node should keep the clients that it has, although it should get no new ones."""
+    return facts.draining or facts.now_us - facts.started_us < STARTING_US
 
 
 def _check_worker_state(worker: ProcessFacts) -> ReadinessCheck:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, Protocol
 
 from nodedb_node._native import ffi
 from nodedb_node._native import lib as _lib
+from nodedb_node.ids import CONTROL
 
 Pointer = Any
 
@@ -94,6 +95,10 @@ class SharedMemory:
         row = ffi.new("nd_proc_info *")
         lib.nd_shm_proc_get(self.handle, process, row)
         return ProcessInfo(row.generation, row.pid, row.state, tuple(row.ports))
+
+    @property
+    def is_control_ready(self) -> bool:
+        return bool(self.info(CONTROL).state == READY)
 
     def is_other_worker_away(self, own: int, workers: int, now_us: int) -> bool:
         """Whether any worker but `own` is dead, starting or silent."""

@@ -81,6 +81,20 @@ def test_not_ready_is_503_with_reasons() -> None:
     assert answer.text.splitlines()[-1] == "not ready"
 
 
+@pytest.mark.parametrize(
+    ("facts", "plain", "with_flag"),
+    [
+        (node(draining=True), 503, 404),
+        (node(disk=None, started_us=90_000_000), 503, 404),
+        (node(disk=None), 503, 503),
+        (node(started_us=90_000_000), 200, 200),
+    ],
+)
+def test_only_a_start_or_stop_gives_404_and_only_on_request(facts, plain, with_flag):
+    assert asking(facts)("/readyz").status_code == plain
+    assert asking(facts)("/readyz?transient-404").status_code == with_flag
+
+
 @pytest.mark.parametrize("query", ["exclude=drain&exclude=disk", "exclude=drain,disk", "exclude=disk,drain,&verbose"])
 def test_excluded_checks_do_not_count(query: str) -> None:
     answer = asking(node(draining=True, disk=None))(f"/readyz?{query}")

@@ -141,7 +141,7 @@ def restart(cluster: LocalCluster, proxy: HAProxy, node: int) -> None:
     cluster.spawn(node)
     cluster.wait_until_serving(node, time.monotonic() + TIMEOUT_S)
     wait_for(lambda: not cluster.missing(), lambda: "; ".join(cluster.missing()), time.monotonic() + TIMEOUT_S)
-    proxy.wait_until_up(node)
+    proxy.wait_for_status(node, "UP")
 
 
 def drill(cluster: LocalCluster, applications: list[Application], times: int) -> list[str]:

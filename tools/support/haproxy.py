@@ -48,11 +48,11 @@ class HAProxy:
             finally:
                 process.kill()
 
-    def wait_until_up(self, node: int) -> None:
-        """Waits until the node's latest checks have passed."""
+    def wait_for_status(self, node: int, status: str) -> None:
+        """Waits for a status of HAProxy's statistics: UP once the node's latest checks have passed, or NOLB."""
         wait_for(
-            lambda: all(row["status"] == "UP" for row in self._server_rows(node)),
-            lambda: f"HAProxy does not use node {node}",
+            lambda: all(row["status"] == status for row in self._server_rows(node)),
+            lambda: f"HAProxy does not show node {node} as {status}",
             time.monotonic() + CHECK_S,
         )
 

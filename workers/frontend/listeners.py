@@ -4,8 +4,9 @@ Invariant: the ports come from BootParams, and each speaks either TLS or plain t
 are checked once a second and reloaded when a file has changed. Open connections keep their certificates unless a new
 list revokes them. Unusable files change nothing.
 
-A connection is balanced only when it is accepted. So while the node starts, those of the shared ports stay in the
-kernel's queue until all workers run, or for START_WAIT_S.
+A connection is balanced only when it is accepted, and a load balancer may cut it while /readyz does not answer. So
+while the node starts, those of the shared ports stay in the kernel's queue until all processes run, or for
+START_WAIT_S.
 """
 
 import asyncio
@@ -45,7 +46,7 @@ class Listeners:
             raise StartError(ExitCode.CONFIG, f"[clients] TLS cannot be served: {error}") from error
         loop.call_later(LOOK_S, self._reload_certificates)
 
-    def listen(self, are_other_workers_running: Callable[[], bool]) -> None:
+    def listen(self, are_others_running: Callable[[], bool]) -> None:
         """Opens the ports for clients."""
         ports, own = self._boot.ports, self._boot.worker
         first = tls.LISTEN_TLS if self._clients.tls == "only" else 0
@@ -57,10 +58,10 @@ class Listeners:
         for name, kind in (("clients", first), ("tls", tls.LISTEN_TLS)):
             if len(inboxes := self._boot.inboxes.get(name, [])) > 1:
                 self._engine.share_clients(inboxes, native.PORT_SHARED | kind)
-        if self._boot.generation > 1 or are_other_workers_running():
+        if self._boot.generation > 1 or are_others_running():
             self._accept(shared)
         else:
-            self._opening = self._loop.create_task(self._accept_later(shared, are_other_workers_running))
+            self._opening = self._loop.create_task(self._accept_later(shared, are_others_running))
 
     def stop_opening(self) -> None:
         """Closes the ports that the engine has not been given yet."""
