@@ -17,6 +17,7 @@
     tools/drill partition                   packets between some nodes are dropped for 1 to 10 s; as root
     tools/drill cut-udp                     all UDP is dropped, until the cluster serves over TCP; as root
     tools/drill restart                     a node is stopped in order and started again, as for an upgrade
+    tools/drill routine --minutes 6         certificates are renewed and stores scrubbed, without an error or election
     tools/drill restart-all                 SIGKILL to every node at once
     tools/drill replace                     a node leaves for good, a new one joins: of four nodes it is drained, of
                                             three it is killed and removed
@@ -129,6 +130,7 @@ from tools.support.cluster import (
 from tools.support.delays import InjectedDelays
 from tools.support.mirrors import LocalMirror
 from tools.support.ports import free_ports
+from tools.support.routine import renew_certificates, scrub_all
 from tools.support.tiny import tiny_limits
 
 CALM_S_MAX = 1.0
@@ -380,6 +382,12 @@ class Drill:
         wait_for(lambda: not uses_tcp(node), lambda: f"node {node} stays on TCP", time.monotonic() + RECOVERY_S, 0.5)
         return "UDP dropped until the cluster served over TCP"
 
+    def run_routine_events(self) -> str:
+        """No node is a victim, so no client may get an error."""
+        has_renewed = not self.cluster.older_checkout and renew_certificates(self.cluster)  # 0.9.0 closes its lanes
+        scrub_all(self.cluster, "--fast")
+        return "certificates renewed, and stores scrubbed" if has_renewed else "stores scrubbed"
+
     def next_mixed_fault(self) -> str:
         if not self.next:
             unfit = {"mixed", "damage-all", "grow", "fill-disk", *(NEED_ROOT if os.geteuid() else ())}
@@ -506,6 +514,7 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "partition": Drill.partition,
     "cut-udp": of_several_nodes(Drill.cut_udp),
     "restart": Drill.restart,
+    "routine": Drill.run_routine_events,
     "restart-all": of_several_nodes(Drill.restart_all),
     "replace": Drill.replace_node,
     "resize": Drill.change_worker_count,
@@ -559,6 +568,10 @@ def has_warm_copy(cluster: LocalCluster) -> bool:
     return warm > max(0, len(cluster.numbers) - 3)
 
 
+def read_terms(cluster: LocalCluster) -> dict[int, int]:
+    return {row.group: row.term for node in cluster.numbers for row in cluster.document(node).replicas}
+
+
 def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mirror: LocalMirror | None) -> list[str]:
     """Runs the drill and returns what is wrong."""
     shared = [cluster.port(node) for node in cluster.numbers]
@@ -585,6 +598,9 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     engines = searches, queries, arrays, graphs, sql_writers, metrics
     everyone = clients, bystanders, transfers, readers, trackers, bench_check, *engines
     run = Drill(cluster, seed)
+    if options.fault == "routine":
+        wait_for(cluster.leaders_are_balanced, lambda: "the leaders do not settle", time.monotonic() + RECOVERY_S)
+    first_terms = read_terms(cluster)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
 
@@ -645,6 +661,8 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     print(f"longest wait of a client: {max(waits):.2f} s")
     wrong = [format_history(finding) for finding in findings[:FINDINGS_SHOWN]]
     wrong += [line for one in everyone for line in one.strange[:FINDINGS_SHOWN]]
+    if options.fault == "routine" and (terms := read_terms(cluster)) != first_terms:
+        wrong.append(f"there were elections: the groups' terms went from {first_terms} to {terms}")
     try:
         print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1)), "--peers", cluster.peers), end="")
         if mirror:

@@ -31,6 +31,7 @@ from tools.support.cluster import (
 )
 from tools.support.mirrors import LocalMirror
 from tools.support.ports import free_ports
+from tools.support.routine import renew_certificates, scrub_all
 from tools.support.tiny import tiny_limits
 from tools.torturing.events import Finding
 
@@ -214,6 +215,11 @@ class ClusterUnderTest:
         for group in range(document.groups):
             asked.send_request(TransferLeadership(group, rng.choice(document.nodes).number), SuccessReply)
 
+    def routine(self, rng: random.Random) -> None:
+        """Renew the certificates, and begin scrubs, which go on during the next commands."""
+        renew_certificates(self.cluster)
+        scrub_all(self.cluster, "--no-wait")
+
     def split(self, rng: random.Random) -> None:
         """Split some groups. A cluster does that during the next commands. A node alone has done it when the order
         returns, so it splits under the steps in flight, and is killed before a checkpoint has all the splits."""
@@ -301,6 +307,7 @@ DISRUPTIONS: dict[int, dict[str, Callable[[ClusterUnderTest, random.Random], Non
         "stop": ClusterUnderTest.stop,
         "kill-worker": ClusterUnderTest.kill_worker,
         "split": ClusterUnderTest.split,
+        "routine": ClusterUnderTest.routine,
     },
     3: {
         "wipe": ClusterUnderTest.wipe,
@@ -311,6 +318,7 @@ DISRUPTIONS: dict[int, dict[str, Callable[[ClusterUnderTest, random.Random], Non
         "kill-all": ClusterUnderTest.kill_all,
         "split": ClusterUnderTest.split,
         "move": ClusterUnderTest.move,
+        "routine": ClusterUnderTest.routine,
     },
 }
 DISRUPTIONS[4] = DISRUPTIONS[3]  # only among four nodes does a move copy rows
