@@ -3,7 +3,7 @@
 import pytest
 
 from tests.process.node import Node
-from tools.churn.growth import excess_growth
+from tools.churn.growth import excess_growth, second_half_growth
 from tools.churn.measuring import measure
 
 pytestmark = pytest.mark.process
@@ -18,3 +18,9 @@ def test_scripts_that_are_never_flushed_show_as_growth(tmp_path):
             link.execute_command("SCRIPT", "LOAD", f"return '{number:200}'")
         grown = excess_growth(before, measure(node, node.pid, "node"), REPETITIONS)
         assert (f"node worker-0 ({node.pids()['worker-0']})", "malloc_bytes") in grown
+
+
+def test_a_leak_grows_in_the_second_half_and_a_cache_that_empties_does_not():
+    leak, cache = ("leak", "malloc_bytes"), ("cache", "malloc_bytes")
+    samples = [{leak: 100_000 * number, cache: 1_000_000 * (number % 5)} for number in range(12)]
+    assert second_half_growth(samples, 100) == {leak: 400_000}

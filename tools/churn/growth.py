@@ -1,6 +1,6 @@
 """Compares the measurements between rounds of equal work. Pure."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 Sizes = Mapping[tuple[str, str], int]  # by process and quantity
@@ -32,3 +32,14 @@ def excess_growth(before: Sizes, after: Sizes, repetitions: int) -> dict[tuple[s
         if after[name] - before[name] > allowance.noise + allowance.per_repetition * repetitions:
             grown[name] = after[name] - before[name]
     return grown
+
+
+def second_half_growth(samples: Sequence[Sizes], repetitions: int) -> dict[tuple[str, str], int]:
+    """Compares the lowest size in the last quarter of the rounds with the highest in the first half, because a cache
+    may fill and empty. Each round between the two periods has the allowance of so many repetitions."""
+    half = len(samples) // 2
+    last_quarter = len(samples) * 3 // 4
+    names = [name for name in samples[-1] if all(name in sizes for sizes in samples[half - 1 :])]
+    highest = {name: max(sizes.get(name, 0) for sizes in samples[:half]) for name in names}
+    lowest = {name: min(sizes[name] for sizes in samples[last_quarter:]) for name in names}
+    return excess_growth(highest, lowest, repetitions * (last_quarter - half + 1))

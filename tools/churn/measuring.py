@@ -7,6 +7,7 @@ from pathlib import Path
 
 from tools.churn.growth import Sizes
 from tools.support import live
+from tools.support.cluster import LocalCluster
 from tools.support.node import Node, wait_for
 
 STORE_METRICS = ("store_rows", "store_hidden_rows", "store_data_bytes")
@@ -41,3 +42,8 @@ def measure(node: Node, supervisor: int, title: str) -> Sizes:
         sizes[process, "descriptors"] = len(live.files(Path(f"/proc/{pid}/fd"), "*"))
         sizes[process, "threads"] = len(live.thread_files(pid, "comm"))
     return sizes | {(title, name): int(node.metric(name)) for name in STORE_METRICS}
+
+
+def measure_cluster(cluster: LocalCluster) -> Sizes:
+    by_node = (measure(cluster.node(number), cluster.pid(number), f"node {number}") for number in cluster.numbers)
+    return {name: size for sizes in by_node for name, size in sizes.items()}

@@ -42,7 +42,8 @@ class Workload(NamedTuple):
 
 
 def keys(client: Client, name: str) -> None:
-    client.run(f"SET {name} 1 EX 1000", f"HSET {name}:h a 1", f"RPUSH {name}:l a", f"ZADD {name}:z 1 a")
+    client.run(f"SET {name} 1 EX 1000000")  # outlasts a day's jump of the date
+    client.run(f"HSET {name}:h a 1", f"RPUSH {name}:l a", f"ZADD {name}:z 1 a")
     client.run(f"XADD {name}:x * a 1", f"XGROUP CREATE {name}:x g 0", f"XREADGROUP GROUP g c STREAMS {name}:x >")
     client.run(f'JSON.SET {name}:j $ {{"a":1}}', f"RENAME {name} {name}:s", f"BLPOP {name}:l 1")
     client.run(f"DEL {name}:s {name}:h {name}:z {name}:x {name}:j")
