@@ -8,6 +8,7 @@ after a crash is only what these rules let survive. Time is the caller's: `begin
 sync.
 """
 
+import math
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
@@ -35,6 +36,7 @@ class SimDisk:
         self.checkpoints: dict[Any, Any] = {}  # durable: what the store wrote in one synced transaction
         self.partials: dict[int, Any] = {}  # by group, snapshots that arrive (transfers.Partial)
         self.ids = 0
+        self.was_damaged = False
 
     # ---- what recovery reads ----
 
@@ -64,16 +66,18 @@ class SimDisk:
 
     # ---- what the writer does ----
 
-    def make(self, number: int) -> SegmentHeader:
-        """A synced segment of zeros with its header."""
+    def make(self, number: int, append_bytes: int = 0) -> SegmentHeader:
+        """A synced segment of zeros with its header, and with room for an append of this size."""
         self.ids += 1
-        segment = SegmentHeader(LOG_ID, number, self.ids << 8 | number & 0xFF, SEGMENT_BYTES)
-        data = bytearray(SEGMENT_BYTES)
+        size = SEGMENT_BYTES * math.ceil((wal.HEADER_BYTES + append_bytes) / SEGMENT_BYTES)
+        segment = SegmentHeader(LOG_ID, number, self.ids << 8 | number & 0xFF, size)
+        data = bytearray(size)
         data[: wal.HEADER_BYTES] = wal.encode_segment_header(segment)
         self.files[number] = data
         return segment
 
     def write(self, number: int, off: int, data: bytes) -> None:
+        assert off + len(data) <= len(self.files[number])
         self.files[number][off : off + len(data)] = data
         self.dirty.append((number, off, len(data)))
         self.appends.append((number, off, len(data)))
@@ -127,6 +131,7 @@ class SimDisk:
         else:
             data[off + pick(length)] ^= 1 << pick(8)
         self.appends.remove((number, off, length))  # it shows no other's loss
+        self.was_damaged = True
         return True
 
     def cut_damage(self, file: str, offset: int) -> None:
@@ -189,7 +194,7 @@ class SimLog:
         array, keep = wal.to_c_record_array(records)
         data, crc = self._encode(array, len(records))
         if len(data) > self.segment.bytes - self.used:
-            self._next_segment()
+            self._next_segment(len(data))
             data, crc = self._encode(array, len(records))
         self.disk.write(self.segment.number, self.used, data)
         if not known:
@@ -222,7 +227,7 @@ class SimLog:
         at = (self.segment.segment_id, self.sequence, self.prev_crc, self.used, self.flags)
         return wal.encode_append_from_array(array, n, *at)
 
-    def _next_segment(self) -> None:
+    def _next_segment(self, append_bytes: int) -> None:
         self.segments.close_segment(self.segment.number, wal.nonzero_values_by_group(self.last), self.segment.bytes)
-        self.segment = self.disk.make(self.segment.number + 1)
+        self.segment = self.disk.make(self.segment.number + 1, append_bytes)
         self.used = wal.HEADER_BYTES

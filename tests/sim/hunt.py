@@ -80,7 +80,9 @@ def check(name: str, seed: int) -> tuple[bool, str]:
     done = subprocess.run(command, cwd=mutant.ROOT, capture_output=True, text=True, check=False)
     lines = done.stdout.splitlines()
     what = lines[-1][:160] if done.returncode == 0 else done.stderr.strip().rpartition("\n")[2]
-    if done.returncode not in (0, -signal.SIGABRT):  # one of the engine's assertions may notice it first
+    if done.returncode == -signal.SIGSEGV:
+        what = "the engine crashes"
+    elif done.returncode not in (0, -signal.SIGABRT):  # one of the engine's assertions may notice it first
         return False, what
     if MUTATIONS[name].scenarios:
         return True, what

@@ -46,22 +46,24 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     "ring-restarts-a-deadline": Mutation(
         "a write that has waited in a ring or at its worker beyond its deadline still goes to its leader",
         ("order-deadlines",),
-        (("csrc/peers/peer.c", "if (may_be_forwarded &&", "if (false && may_be_forwarded &&"),),
+        (("csrc/peers/peer.c", "may_be_forwarded = !is_step &&", "may_be_forwarded = false && !is_step &&"),),
     ),
     "oldest-command-stays-parked": Mutation(
         "a command that has waited for its slot is parked behind the replies that wait for it",
         ("order-handovers",),
         (("csrc/peers/peer.c", "from->has_oldest = true;", ";"),),
     ),
-    "acknowledgement-waits-for-output": Mutation(
-        "notices fill a client's window, and only a reply, which they hold back, would acknowledge them",
-        ("order-handovers",),
-        (("csrc/clients/window.c", "conn_schedule_flush(e, c);", ""),),
-    ),
     "pop-overlooks-an-unanswered-key": Mutation(
         "a blocking pop times out although the worker of one of its keys has yet to answer",
-        ALL,
+        (),
         ((BLOCKING, "pops && (w->asked || has_ready_key(w))", "pops && !w->asked && has_ready_key(w)"),),
+        "tests/sim/test_histories.py",
+    ),
+    "stream-is-read-twice": Mutation(
+        "XREAD reads a stream again that is woken twice, and so leaves another out",
+        (),
+        ((BLOCKING, "w->unseen ? !w->was_read[i - w->first] : w->state", "w->state"),),
+        "tests/sim/test_histories.py",
     ),
     "no-leader-means-empty": Mutation(
         "a blocking pop times out on a list whose group had no leader",

@@ -159,6 +159,7 @@ class Process:
         try:
             recovered = self.disk.recover() if self.disk.files else None
         except LogDamaged as error:
+            require(self.disk.was_damaged, "recovery", f"node {self.node} refuses a log that no fault damaged: {error}")
             # Only what came before the damage is believed, and the groups neither vote nor lead until released.
             self.was_damaged = True
             if self.cluster.verbose:

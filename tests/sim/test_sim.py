@@ -22,7 +22,7 @@ STEPS = 12_000
 TRANSACTION_STEPS = 16_000  # their clients wait for the outcome in a failover, and so send fewer requests
 ORDER_SPECS = [name for name in specs.names() if name.startswith("order-")]
 ORDER_STEPS = 6_000
-STEPS_BY_SPEC = {"successors": 24_000, "watches": 32_000} | dict.fromkeys(ORDER_SPECS, ORDER_STEPS)
+STEPS_BY_SPEC = {"successors": 24_000, "watches": 48_000} | dict.fromkeys(ORDER_SPECS, ORDER_STEPS)
 
 
 @pytest.mark.slow

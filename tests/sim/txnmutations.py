@@ -50,12 +50,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "nobody-asks": Mutation(
         "nobody asks about a lock that stays open",
         SPECS,
-        ((LOCKS, "        coordinator_query_outcome(e, v, &c->tx);\n", ""),),
-    ),
-    "locks-known-too-early": Mutation(
-        "a group's new leader looks for open locks before it has applied what is in its log",
-        SPECS,
-        ((TABLE, "if (g->leads && g->lease_us && *term != g->term)", "if (g->leads && *term != g->term)"),),
+        ((LOCKS, "coordinator_query_outcome(e, v, held.open ? &held.last : &c->tx);", "(void)held;"),),
     ),
     "writes-pass-locks": Mutation(
         "a write does not wait for an open lock",

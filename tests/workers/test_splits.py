@@ -4,6 +4,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -123,9 +124,13 @@ def test_a_command_that_waits_for_a_lock_holds_up_no_other_after_a_split(three: 
     assert three.replies(three[1], [lock])[0].startswith(b"h")
     waiting = follower.ask(b"incr", locked)
     three.step()
-    three.split(0, CHILD, FIRST)
-    three.until(lambda: CHILD in follower.log.groups, "the follower knows of the split")
-    assert three.replies(follower, [follower.ask(b"incr", other)]) == [b":2\r\n"] and waiting not in follower.answers
+    with patch.object(three[1], "take_remote", wraps=three[1].take_remote) as received:
+        three.split(0, CHILD, FIRST)
+        three.until(lambda: CHILD in follower.log.groups, "the follower knows of the split")
+        assert three.replies(follower, [follower.ask(b"incr", other)]) == [b":2\r\n"]
+        assert waiting not in follower.answers
+        # A node of 0.9.0 sends nothing more until it has the command back.
+        three.until(lambda: any(locked in call.args[2] for call in received.mock_calls), "the command is sent again")
 
 
 def outsider(three: Shards) -> Shard:
