@@ -53,6 +53,16 @@ def test_help_needs_no_setup(tmp_path: Path, tool: str) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["csrc", "tools"]
 
 
+@pytest.mark.parametrize("tool", ["drill", "torture", "release"])
+def test_a_tool_that_uses_client_libraries_installs_them(tmp_path: Path, tool: str) -> None:
+    (tmp_path / "tools").mkdir()
+    for name in (f"tools/{tool}", "tools/common.sh"):
+        shutil.copy(ROOT / name, tmp_path / name)
+    (tmp_path / "tools/setup").write_text('#!/bin/sh\necho "$@"; exit 1\n')
+    (tmp_path / "tools/setup").chmod(0o755)
+    assert subprocess.run([tmp_path / "tools" / tool], capture_output=True, timeout=60).stderr == b"--tests\n"
+
+
 def test_only_objects_with_a_changed_input_are_rebuilt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(build_objects, "ROOT", tmp_path)
     sources = [tmp_path / "csrc" / directory / "same.c" for directory in ("one", "two words")]

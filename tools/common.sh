@@ -1,5 +1,6 @@
 # Sourced by the shell scripts in tools/.
 root=$(dirname "$(dirname "$(readlink -f "$0")")")
+setup_options=()  # run_module passes them to tools/setup
 
 wants_help() {  # the script's arguments
     local argument
@@ -22,6 +23,6 @@ run_module() {  # module, arguments
             { print_help; echo "After tools/setup, --help lists all options."; }
         exit 0
     fi
-    "$root/tools/setup" >&2
+    "$root/tools/setup" "${setup_options[@]}" >&2
     PYTHONPATH=$root exec "${python[@]}" "$@"
 }
