@@ -18,6 +18,7 @@ from nodedb_node.lmdb_format import read_page_bytes
 PAGES_BIT = 1 << 31  # set in the slice number of an LMDB key if the row is a collection's page
 NAME = slice(14, -1)  # a short name in an LMDB key: docs/internals/formats/store.md
 VALUE_SUMS = 0xA8
+GROWTH_BYTES = 1 << 30  # a running node's checkpoint may extend the file after it has been mapped
 
 _ffi = FFI()
 
@@ -60,7 +61,8 @@ def _head_bytes(value: memoryview) -> int:
 def list_row_locations(store: str | Path) -> Iterator[list[RowLocation]]:
     """Lists the rows of the last checkpoint in LMDB's order. Their pages are not reused until the block ends. LMDB's
     pages must be intact, and this process must not have the store open."""
-    with lmdb.open(str(store), max_dbs=3, readonly=True, lib_version=0) as environment:
+    map_bytes = Path(store, "data.mdb").stat().st_size + GROWTH_BYTES
+    with lmdb.open(str(store), max_dbs=3, readonly=True, lib_version=0, map_size=map_bytes) as environment:
         table, meta = (environment.open_db(name, create=False) for name in (b"rows", b"meta"))
         with environment.begin(buffers=True) as txn:
             heads = [(key, value) for key, value in txn.cursor(meta) if key[:1] == b"V"]
