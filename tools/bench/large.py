@@ -228,7 +228,7 @@ def measure_absent_keys(subject: NodeUnderTest, plan: RunSize) -> Iterator[str]:
     begun = time.monotonic()
     while send_batch("GET")[0] > ABSENT_SHARE_MAX and time.monotonic() < begun + FILTERS_S:
         pass
-    yield f"absent keys: measured {time.monotonic() - begun:.0f} s after a restart, which loses the filters"
+    yield f"absent keys: measured {time.monotonic() - begun:.0f} s after a restart, when the filters were ready"
     for what, words in (("GET of a missing key", ("GET",)), ("SET of a new key", ("SET", "1"))):
         share, read = send_batch(*words)
         yield f"{what}: {share:.1%} ask the disk, {read:,.0f} bytes read for each"

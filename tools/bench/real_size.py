@@ -17,7 +17,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from nodedb_node.client import Connection, command
+from nodedb_node.client import Connection
 from tools.bench.servers import NodeServer, python_executable
 from tools.support import live
 from tools.support.node import HOST, PROGRAM
@@ -29,7 +29,10 @@ SAMPLE = 3000
 SCAN_COUNT = 10_000
 PATIENCE_S = 3600.0
 SPREAD = 0x9E3779B97F4A7C15  # odd, so that it permutes the numbers below 2⁶⁴
-NUMBER_DIGITS = 12
+HASH_MASK = (1 << 64) - 1
+KEY = b"user:%016x"
+NUMBER = b"%012d"
+NUMBER_DIGITS = len(NUMBER % 0)
 
 
 class Rows:
@@ -38,12 +41,18 @@ class Rows:
     def __init__(self, count: int, value_bytes: int) -> None:
         self.count = count
         self._filler = random.Random(0).randbytes(value_bytes - NUMBER_DIGITS)
+        self._set_head = b"*3\r\n$3\r\nSET\r\n$21\r\n" + KEY + b"\r\n$%d\r\n" % value_bytes + NUMBER
 
     def key(self, number: int) -> bytes:
-        return b"user:%016x" % (number * SPREAD % (1 << 64))
+        return KEY % (number * SPREAD & HASH_MASK)
 
     def value(self, number: int) -> bytes:
-        return b"%0*d%b" % (NUMBER_DIGITS, number, self._filler)
+        return NUMBER % number + self._filler
+
+    def set_commands(self, numbers: range) -> bytes:
+        """A general encoder would take as long as the node does, and hide how much the node slows down."""
+        heads = [self._set_head % (number * SPREAD & HASH_MASK, number) for number in numbers]
+        return (self._filler + b"\r\n").join([*heads, b""])
 
 
 class LoadPart(NamedTuple):
@@ -56,7 +65,7 @@ def write_rows(port: int, rows: Rows, numbers: range) -> None:
     with socket.create_connection((HOST, port), PATIENCE_S) as link, link.makefile("rb") as replies:
         for first in range(0, len(numbers), PIPELINE):
             batch = numbers[first : first + PIPELINE]
-            link.sendall(b"".join(command(b"SET", rows.key(number), rows.value(number)) for number in batch))
+            link.sendall(rows.set_commands(batch))
             if refusals := [reply for reply in itertools.islice(replies, len(batch)) if reply != b"+OK\r\n"]:
                 raise RuntimeError(f"a write got {refusals[0]!r}")
 
