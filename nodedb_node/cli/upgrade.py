@@ -19,4 +19,5 @@ def command() -> None:
 def finish_rolling_upgrade(**asked: str | None) -> int:
     """Enable the new version's features once every node runs it. After this, no node can be rolled back."""
     AdminClient(**asked).send_request(FinishUpgrade(), SuccessReply)
+    click.echo("the upgrade is finished: no node can go back")
     return ExitCode.OK.value

@@ -77,7 +77,7 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
             append()
         if LEVEL < levels.JOURNAL:
             assert not list(tmp_path.glob(f"*/layout-*/*/wal/{SESSION_FILE}"))
-        run_verb("upgrade", "finish", *first)
+        assert "the upgrade is finished" in run_verb("upgrade", "finish", *first)
         wait_for(lambda: len(list(tmp_path.glob(f"*/layout-*/*/wal/{SESSION_FILE}"))) == 3, "the journals to be used")
         wait_for(lambda: cluster.document(3).level == LEVEL + 1, "every node to know")
         assert append() == 1 and "upgrade" not in status()
