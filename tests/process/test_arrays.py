@@ -555,7 +555,8 @@ def test_the_array_process_restarts_and_shows_in_status_and_metrics(server, ask)
             os.kill(child, signal.SIGKILL)
     wait_for(lambda: ask("ARRAY.AGG @/t : sum") == [b"64"], "an answer", 90)
     status = f"http://127.0.0.1:{server.http_port}/status"
-    wait_for(lambda: (httpx.get(status, timeout=60).json()["arrays"] or {}).get("starts") == 4, "four starts")
+    restarted = {"starts": 4, "running": 2}.items()  # a start counts before its process runs
+    wait_for(lambda: restarted <= (httpx.get(status, timeout=60).json()["arrays"] or {}).items(), "two restarts")
     assert "arrays: 2 processes" in run_verb("status", "--data-dir", str(server.data_dir))
     page = httpx.get(f"http://127.0.0.1:{server.http_port}/metrics", timeout=60).text
     assert sum(map(float, re.findall(r"^nodedb_arrays_tiles_read_total\S* (\S+)", page, re.M))) >= 64
