@@ -58,7 +58,9 @@ def test_expiry_follows_a_clock_that_is_set_ahead_and_back(tmp_path: Path) -> No
 
 def expires_by_the_clock(client: redis.Redis) -> None:
     assert lock_lasts(client, "back") > 0.25 and blpop_waits(client) > 0.25
-    rows = client.pipeline().set("swept", 1, px=1).dbsize().execute()[1]
+    client.set("swept", 1)
+    rows = client.dbsize()  # before the key can expire
+    assert client.pexpire("swept", 1)
     wait_for(lambda: client.dbsize() < rows, "what has expired to be deleted")
 
 
