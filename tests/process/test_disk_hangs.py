@@ -168,7 +168,8 @@ def test_a_write_that_was_durable_in_time_is_not_unknown_because_the_worker_stoo
 # Proves: S13
 def test_a_disk_that_is_slow_but_answers_leaves_no_write_unknown(disk: LoopFilesystem, tmp_path: Path) -> None:
     """Appends of a quarter of the deadline, one after the other: each write is answered by what became of it."""
-    with Node(tmp_path, {"clients.deadline_ms": 2000}) as one:
+    deadline_s = 8  # a stall of this process lengthens a freeze, which must still end before the deadline
+    with Node(tmp_path, {"clients.deadline_ms": 1000 * deadline_s}) as one:
         one.data_dir = disk.path / "data"
         one.start()
         done = threading.Event()
@@ -176,13 +177,13 @@ def test_a_disk_that_is_slow_but_answers_leaves_no_write_unknown(disk: LoopFiles
         def slow() -> None:
             while not done.is_set():
                 with frozen(disk.path):
-                    done.wait(0.5)
+                    done.wait(deadline_s / 4)
                 done.wait(0.02)
 
         freezer = threading.Thread(target=slow)
         freezer.start()
         try:
-            answers, end = [], time.monotonic() + 4.0
+            answers, end = [], time.monotonic() + 2 * deadline_s
             with one.client(retry=None) as client:
                 while time.monotonic() < end or len(answers) < 100:
                     pipe = client.pipeline(transaction=False)
