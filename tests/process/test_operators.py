@@ -243,9 +243,10 @@ def test_slow_commands_of_all_workers(node: Node, clients: list[redis.Redis]) ->
 
 
 def test_times_above_a_threshold(node: Node, clients: list[redis.Redis]) -> None:
+    key = b"{" + key_of(node, 1) + b"}l"  # first, because its GET may exceed the threshold on a busy machine
     clients[0].config_set("latency-monitor-threshold", 1)
     many = range(200_000)
-    clients[1].execute_command("RPUSH", b"{" + key_of(node, 1) + b"}l", *many)
+    clients[1].execute_command("RPUSH", key, *many)
     latest = {row[0]: row[1:] for row in clients[0].execute_command("LATENCY", "LATEST")}
     assert latest.keys() - {b"aof-fsync-always"} == {b"fast-command"}  # the disk may be slow, too
     at_s, ms, largest = latest[b"fast-command"]
