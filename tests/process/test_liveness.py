@@ -178,6 +178,8 @@ def test_the_peers_of_a_crashed_worker_are_told(cluster):
         return [cluster.log_of(node).count("its process has exited") for node in cluster.numbers]
 
     for victim in (3, 4):  # the second notice must also reach the worker that has restarted
+        for peer in set(cluster.numbers) - {victim}:  # a lane may still be down after a cut or a restart
+            wait_for(lambda: has_lane(cluster, peer, victim), f"node {peer}'s lane to {victim}", WAIT_S)  # noqa: B023
         wanted = [count + (node != victim) for node, count in zip(cluster.numbers, notices(), strict=True)]
         (worker,) = (one.pid for one in cluster.document(victim).processes if one.name == "worker-0")
         os.kill(worker, signal.SIGKILL)
