@@ -32,7 +32,8 @@ def test_a_load_test_survives_the_death_of_a_worker_and_loses_nothing(tmp_path):
 
         def kill():
             # two workers serve: the victim's clients are cut off, the others' keys answer that it restarts
-            wait_for(lambda: one.client().dbsize() >= 1000, "the fill", 30)
+            # The fill reads nothing, and a death before the measurement gets no mark.
+            wait_for(lambda: one.client().info("stats")["keyspace_hits"], "the measurement to begin", 30)
             subprocess.run(["kill", "-9", str(one.pids()["worker-1"])], check=True)
 
         killer = threading.Thread(target=kill)
