@@ -34,7 +34,7 @@ def test_more_than_fits_in_memory_is_served_whole(tmp_path: Path) -> None:
         wait_for(lambda: total(values(one), "nodedb_store_resident_rows") < ROWS * 16 // 48, "rows to leave memory", 30)
         assert total(values(one), "nodedb_store_memory_bytes") < 1.25 * 16 * MIB
         check(one)
-        assert total(values(one), "nodedb_store_cold_reads_total") > 0
+        wait_for(lambda: total(values(one), "nodedb_store_cold_reads_total") > 0, "reads from disk to be counted")
         one.kill_all()
         one.start()
         check(one)
