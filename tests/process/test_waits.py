@@ -138,8 +138,13 @@ def test_the_postgresql_port_shows_its_statements_and_lock_waits(node, ask):
         first.execute("SELECT pg_advisory_lock(1)")
         pool.submit(second.execute, "SELECT pg_advisory_lock(1)")
         wait_for(lambda: metric(node, "waiting_clients", '"locks"') == 1, "a client that waits for a lock", 60)
-    entries = [entry for entry in ask("SLOWLOG", "GET", -1) if entry[5] == b"billing"]
-    assert [b"SQL", b"SELECT pg_advisory_lock(1)"] in [entry[3] for entry in entries]
+
+    def logged():
+        return sorted(entry[3] for entry in ask("SLOWLOG", "GET", -1) if entry[5] == b"billing")
+
+    # Each SQL process reports its statements a moment later. None may arrive during the next test.
+    expected = [[b"SQL", b"COMMIT"]] * 2 + [[b"SQL", b"SELECT pg_advisory_lock(1)"]] * 2
+    wait_for(lambda: logged() == expected, "both statements and their commits in the slow log", 60)
 
 
 def test_the_slow_log_hides_what_its_reader_may_not_read(ask, watcher):
