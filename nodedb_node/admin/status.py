@@ -351,7 +351,7 @@ def build_status_document(
         nodes=nodes,
         level=used,
         upgrade=levels.describe_next_upgrade_step(
-            used, {node.number: node.report.level for node in nodes if node.report}
+            used, {node.number: node.report.level for node in nodes if node.report}, (node.number for node in nodes)
         ),
         leaders=now.cluster.leaders if now.cluster else {},
         nodes_to_lose=_tolerated_node_failures(nodes, now.groups),

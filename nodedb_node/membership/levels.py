@@ -9,7 +9,7 @@ nodes need no level, because their handshake negotiates them (rpc/hello.py).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from nodedb_node._native import lib
 
@@ -139,8 +139,9 @@ def format_nodes(numbers: Sequence[int]) -> str:
     return " and ".join(f"node {number}" for number in numbers)
 
 
-def describe_next_upgrade_step(used: int, told: Mapping[int, int]) -> str:
-    """Describes the next step of an upgrade, given each node's reported level; "" if none is in progress."""
+def describe_next_upgrade_step(used: int, told: Mapping[int, int], nodes: Iterable[int]) -> str:
+    """Describes the next step of an upgrade, given the levels that some of the nodes have reported; "" if none is in
+    progress."""
     highest = max(told.values(), default=used)
     older = [number for number, level in sorted(told.items()) if level < highest]
     if highest <= used:
@@ -150,4 +151,6 @@ def describe_next_upgrade_step(used: int, told: Mapping[int, int]) -> str:
             f"an upgrade is under way: {format_nodes(older)} must get the newer version, "
             f"or the others must be rolled back"
         )
+    if silent := [number for number in nodes if number not in told]:
+        return f"an upgrade is under way, and the version of {format_nodes(silent)} is unknown"
     return "every node is upgraded, and can be rolled back until you run nodedb-node upgrade finish"

@@ -201,7 +201,7 @@ def finish_upgrade(members: MembersDocument, told: Mapping[int, int]) -> Members
         )
     common = min(told[node.number] for node in cluster.nodes)
     if common <= cluster.level:
-        left = levels.describe_next_upgrade_step(cluster.level, told)
+        left = levels.describe_next_upgrade_step(cluster.level, told, (node.number for node in cluster.nodes))
         raise Refused(left or "no upgrade is under way: the cluster uses all features of its version")
     return replace(members, cluster=replace(cluster, level=common))
 

@@ -52,6 +52,9 @@ class Mixed(LocalCluster):
 
     def restart(self, node: int, program: Path) -> None:
         self.signal(node, signal.SIGTERM)
+        self.start(node, program)
+
+    def start(self, node: int, program: Path) -> None:
         self.programs[node] = program
         self.spawn(node)
         self.wait_until_serving(node, time.monotonic() + 120)

@@ -2,6 +2,7 @@
 
 # Proves: M41
 import shutil
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -71,7 +72,9 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
 
         cluster.restart(2, old)
         cluster.restart(2, new)
-        cluster.restart(3, new)
+        cluster.signal(3, signal.SIGTERM)
+        wait_for(lambda: f"the version of node {third} is unknown" in status(), "the stopped node to be named", 60)
+        cluster.start(3, new)
         wait_for(lambda: "every node is upgraded" in status(), "all to tell so")
         with pytest.raises(redis.ResponseError, match="upgrade finish"):
             append()
