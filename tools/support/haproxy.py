@@ -41,9 +41,11 @@ class HAProxy:
             subprocess.Popen([PROGRAM, "-db", "-f", file], env=env, stdout=log, stderr=log) as process,
         ):
             try:
-                wait_for(lambda: self._socket.exists() or process.poll() is not None, str, time.monotonic() + CHECK_S)
+                wait_for(lambda: self._is_listening() or process.poll() is not None, str, time.monotonic() + CHECK_S)
                 if process.poll() is not None:
                     raise Failed(f"HAProxy does not start; see {log.name}")
+                for node in self._cluster.numbers:  # until one check has passed, a single failure marks a node down
+                    self.wait_for_status(node, "UP")
                 yield
             finally:
                 process.kill()
@@ -59,6 +61,10 @@ class HAProxy:
     def connections(self, node: int) -> dict[str, int]:
         """Returns the node's open connections, by the name of the `listen` section."""
         return {row["# pxname"]: int(row["scur"]) for row in self._server_rows(node)}
+
+    def _is_listening(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as link:
+            return link.connect_ex(str(self._socket)) == 0
 
     def _server_rows(self, node: int) -> list[dict[str, str]]:
         with socket.socket(socket.AF_UNIX) as link:
