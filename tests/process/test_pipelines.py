@@ -99,10 +99,10 @@ ODDITIES = (
 
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_operations_share_appends(node, link, name):
-    before = node.metric("wal_appends_total")
+    before = node.metric("wal_sync_seconds_count")  # unlike wal_appends_total, it is never behind
     replies = run(link, [command for n in range(200) for command in OPERATIONS[name](f"a{n}", f"b{n}")])
     assert not [reply for reply in replies if reply.startswith(b"-")]
-    assert node.metric("wal_appends_total") - before < 100
+    assert 0 < node.metric("wal_sync_seconds_count") - before < 100
 
 
 @pytest.mark.parametrize("worker", [0, 1])
