@@ -9,6 +9,7 @@ import signal
 import socket
 import time
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from itertools import count
 
 import pytest
@@ -179,7 +180,7 @@ def test_the_peers_of_a_crashed_worker_are_told(cluster):
 
     for victim in (3, 4):  # the second notice must also reach the worker that has restarted
         for peer in set(cluster.numbers) - {victim}:  # a lane may still be down after a cut or a restart
-            wait_for(lambda: has_lane(cluster, peer, victim), f"node {peer}'s lane to {victim}", WAIT_S)  # noqa: B023
+            wait_for(partial(has_lane, cluster, peer, victim), f"node {peer}'s lane to {victim}", WAIT_S)
         wanted = [count + (node != victim) for node, count in zip(cluster.numbers, notices(), strict=True)]
         (worker,) = (one.pid for one in cluster.document(victim).processes if one.name == "worker-0")
         os.kill(worker, signal.SIGKILL)
