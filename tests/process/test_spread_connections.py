@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+import httpx
 import psycopg
 import pytest
 import redis
@@ -171,6 +172,16 @@ def restart_with_worker_1_held(node: Node) -> Iterator[None]:
 def test_a_worker_that_starts_slowly_keeps_no_client_out(node: Node) -> None:
     with restart_with_worker_1_held(node), node.client() as client:
         assert client.ping()
+
+
+def test_a_starting_node_tells_a_load_balancer_to_keep_its_clients(node: Node) -> None:
+    def status_of(path: str) -> int | None:
+        with suppress(httpx.TransportError):
+            return httpx.get(f"http://127.0.0.1:{node.http_port}{path}", timeout=60).status_code
+
+    with restart_with_worker_1_held(node):
+        wait_for(lambda: status_of("/readyz?transient-404") == 404, "the status of a node in transition")
+        assert status_of("/readyz") == 503
 
 
 def test_pools_that_reconnect_during_a_start_are_spread(node: Node) -> None:
