@@ -114,6 +114,16 @@ def test_a_stuck_client_leaves_time_to_tell_the_other_nodes(worker):
     assert worker.last_step() == "other nodes"
 
 
+def test_a_command_that_begins_while_the_lane_closes_does_not_delay_the_exit(worker):
+    worker.finish_own_work()
+    worker.barrier_of_others = Barrier.IDLE
+    worker.lane.drained = False
+    assert worker.last_step() == "lane"
+    worker.engine.pending.return_value = 1
+    worker.lane.drained = True
+    assert worker.last_step() == "exit"
+
+
 def test_a_follower_whose_log_is_always_busy_closes_its_lane(worker):
     worker.finish_own_work()
     worker.barrier_of_others = Barrier.IDLE

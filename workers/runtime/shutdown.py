@@ -102,7 +102,8 @@ class Shutdown:
             is_overdue = after(LANE_DRAIN_US)  # a hung peer must not delay the exit
             lane.drain()
             yield lambda: lane.drained or is_overdue()
-        yield lambda: self._is_idle() and not self.log.busy  # last, since a follower's log may never rest before
+        # A command that has begun since is background work. It has no client, and can no longer reach a leader.
+        yield lambda: not self.log.busy  # last, since a follower's log may never rest before
         self.turns.flush(now_us())
         self.loop.stop()
 
