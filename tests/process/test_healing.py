@@ -216,6 +216,8 @@ def test_a_replica_that_differs_heals_and_fails_the_cluster_that_had_it(tmp_path
     right = b"the balance is 100"
     wrong = (int.from_bytes(right) ^ 0xF176EC0501).to_bytes(len(right))  # that is the polynomial, so the CRC stays
     with pytest.raises(Failed, match="outvoted"), three_nodes(tmp_path) as cluster:
+        # A replica that has joined by a snapshot may be a copy of wrong rows, until all have agreed with it once.
+        wait_for(lambda: not any(tmp_path.glob("node-*/comparisons/*.json")), "the new replicas to be compared", 120)
         with redis.Redis(port=cluster.port(1), socket_timeout=90) as client:
             assert retried(lambda: client.set("account", right))
         find = cluster.data_dir(3).glob
