@@ -56,6 +56,16 @@ SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY x) FROM (VALUES (1.1), (1.2))
 SELECT now() = current_timestamp, localtimestamp = now()::timestamp, current_date = now()::date FROM a WHERE n = 7;
 SELECT now > '2020-01-01' FROM (SELECT now()) AS s; SELECT count(*) FROM a GROUP BY current_date ORDER BY now();
 SELECT n FROM public.a AS public WHERE EXISTS (SELECT 1 FROM public.a WHERE public.a.i = -public.n)"""
+# Each of these holds at any time, so midnight may pass between the two servers' answers.
+TODAY = """SELECT current_date = (now() AT TIME ZONE '{zone}')::date, localtimestamp = now() AT TIME ZONE '{zone}';
+SELECT localtime = localtimestamp::time, date_trunc('day', now()) = current_date, date(now()) = current_date;
+SELECT to_char(now(), 'YYYY-MM-DD') = current_date::text, extract(doy from now()) = extract(doy from current_date);
+SELECT age(current_date), age(current_date::timestamp), age(current_date::timestamptz), age(current_date - 1);
+SELECT age(d) = age(current_date, d), age(t) = age(current_date, t), age(z) = age(current_date, z) FROM a WHERE n = 7;
+CREATE TABLE days (id int PRIMARY KEY, d date DEFAULT now(), t timestamp DEFAULT current_date CHECK (age(t) = '0 s'),
+g interval DEFAULT age(current_date::timestamp)); BEGIN; INSERT INTO days (id) VALUES (1);
+INSERT INTO days (id, d, g) VALUES (2, now(), age(current_date::timestamp));
+SELECT d = current_date, t = current_date, g FROM days; COMMIT; DROP TABLE days"""
 GRAMMAR = """INSERT INTO w (key, n) VALUES ('w:1', 1), ('w:2', 2), ('w:3', 3); DELETE FROM w LIMIT; DELETE FROM w ORDER;
 UPDATE w SET n = SELECT 4; DELETE FROM w WHERE SELECT true; DELETE FROM w WHERE (SELECT true) LIMIT 1;
 DELETE FROM w WHERE n = 1, true; INSERT INTO w (key, n) VALUES ('w:4', SELECT 4); UPDATE w SET (n, code) = (1, 'a', 2);
@@ -212,6 +222,14 @@ def test_queries_give_the_same_rows(servers: list[str], zone: str) -> None:
 
 def test_rows_times_and_sets_mean_the_same(servers: list[str]) -> None:
     assert differences(servers, listed(MEANINGS), "-c TimeZone=Europe/Berlin") == {}
+
+
+@pytest.mark.parametrize("zone", ["Pacific/Kiritimati", "Pacific/Pago_Pago"])  # 25 hours apart: one is not on UTC's day
+def test_today_is_that_of_the_session_s_zone(servers: list[str], zone: str) -> None:
+    statements = listed(TODAY.format(zone=zone))
+    with psycopg.connect(servers[0], autocommit=True, options=f"-c TimeZone={zone}") as real:
+        assert [text for text in statements if isinstance(outcome(real, text), str)] == []
+    assert differences(servers, statements, f"-c TimeZone={zone}") == {}
 
 
 def test_the_unnamed_columns_of_subqueries_have_the_same_names(servers: list[str]) -> None:

@@ -24,13 +24,14 @@ PADDED = pa.field("c", pa.string(), metadata={DECLARED: "BPCHAR3"})
 TABLE = pa.table([[1], ["a"]], schema=pa.schema([KEY, PADDED]))
 
 
-def first_row(text: str, is_stored: bool = False) -> str:
+def first_row(text: str, is_stored: bool = False, zone: str = "UTC") -> str:
     """The values as a client gets them, or the SQLSTATE."""
     context = QueryContext({"t": TABLE.schema}, now=NOW, is_strict=not is_stored)
-    with connect(DB, Dialect(True)) as cursor:
+    dialect = Dialect(True, zone)
+    with connect(DB, dialect) as cursor:
         cursor.register("t", TABLE)
         try:
-            query = prepare_query(cursor, f"SELECT {text}", (), Dialect(True), context)
+            query = prepare_query(cursor, f"SELECT {text}", (), dialect, context)
             rows = query.with_client_column_names(fetch_typed_result(bind_read_only(cursor, query.text)))
             return "|".join(str(encode_column(one.chunk(0), False).cast("string")[0]) for one in rows.columns)
         except (SqlError, duckdb.Error, OSError) as error:
@@ -115,3 +116,10 @@ def test_what_a_query_may_not_use_still_works_in_a_stored_expression(text: str, 
 )
 def test_duckdb_s_own_forms_keep_their_meaning(text: str, wanted: str) -> None:
     assert first_row(text) == wanted
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+@pytest.mark.parametrize("kind", ["date", "timestamp", "timestamptz"])
+@pytest.mark.parametrize(("zone", "wanted"), [("Asia/Tokyo", "1 mon 1 day"), ("America/Chicago", "1 mon")])
+def test_an_age_counts_from_the_transaction_s_date_in_the_session_s_zone(zone, wanted, kind, is_stored):
+    assert first_row(f"age('2025-12-01'::{kind})", is_stored, zone) == wanted

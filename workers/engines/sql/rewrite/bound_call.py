@@ -31,6 +31,7 @@ class Conversions(Protocol):
     """What rules need from the statement's CallRewriter."""
 
     binder: Binder
+    now: Node  # the constant that tells when the transaction began
     is_stored: bool  # it is a default or a check, so what an earlier version accepted cannot be refused
     extractions: list[tuple[Node, JsonPath]]  # the documents and paths of the jsonb members that were read so far
 

@@ -74,7 +74,8 @@ def _check_json(text: str) -> None:
 class CallRewriter:
     """Rewrites the expressions of one statement whose operands are bound. Methods raise SqlError."""
 
-    def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], is_stored: bool) -> None:
+    def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], now: Node, is_stored: bool) -> None:
+        self.now = now
         self.is_stored = is_stored
         self.binder, self._type_of, self._enums = binder, binder.type_of, enums
         self.parameter_types = dict[int, SqlType]()  # what their contexts expect

@@ -127,8 +127,8 @@ class Rewriter:
         """`now` is the constant that tells when the transaction began."""
         self._context, self._binder = context, Binder(cursor, context.tables, context.is_catalog)
         self._type_of = self._binder.type_of
-        self.calls = CallRewriter(self._binder, context.enums, is_stored=not (context.is_strict or context.is_catalog))
-        self._now = now
+        is_stored = not (context.is_strict or context.is_catalog)
+        self.calls = CallRewriter(self._binder, context.enums, now, is_stored)
         self._root: Node | None = None
         self._reads_catalog = False
         self._has_volatile_calls = False
@@ -356,7 +356,7 @@ class Rewriter:
         return expand(template, [row]) | {BOUND: row[BOUND]} if tests else row
 
     def _clock(self, name: str) -> Node:
-        return fill_template(f"x::TIMESTAMPTZ::{CLOCK_CASTS[name]}", x=self._now)
+        return fill_template(f"x::TIMESTAMPTZ::{CLOCK_CASTS[name]}", x=self.calls.now)
 
     def _rewrite(self, node: Node) -> Node:
         match node:

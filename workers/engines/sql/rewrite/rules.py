@@ -290,10 +290,15 @@ def _add_interval(call: Call) -> Node | str:
     return f"CASE WHEN {has_one_field} THEN native ELSE {parts} END"
 
 
-def _age(call: Call) -> Node | str:
-    is_infinite = " OR ".join(f"isinf({name})" for name in ARGUMENT_NAMES[: len(call.arguments)])
-    checked = f"CASE WHEN {is_infinite} THEN error('{INFINITE_AGE}') ELSE native END"
-    return call.node if call.rewriter.is_stored else checked
+def _age(call: Call) -> Node:
+    checked = f"CASE WHEN isinf(x) OR isinf(y) THEN error('{INFINITE_AGE}') ELSE native END"
+    return expand("native" if call.rewriter.is_stored else checked, call.arguments, call.node)
+
+
+def _age_today(call: Call) -> Node:
+    """duckdb would count from its own clock's date, and for a timestamp from that in UTC."""
+    today = fill_template("x::TIMESTAMPTZ::DATE", x=call.rewriter.now)
+    return _age(call._replace(arguments=[today, *call.arguments]))
 
 
 def _to_char(call: Call) -> Node:
@@ -366,6 +371,7 @@ def _json_object(call: Call) -> Node:
 RULES: dict[str, Callable[[Call], Node | str]] = {
     "add_interval": _add_interval,
     "age": _age,
+    "age_today": _age_today,
     "arithmetic": _exact_arithmetic,
     "array_length": _array_length,
     "array_text": _array_text,

@@ -163,7 +163,7 @@ get_bit set_bit bit_count(bytea, int?...) = @refused use encode
     ELSE divide_interval(x, y) END
 age(timestamp, timestamp) interval = @age
 age(timestamptz, timestamptz) interval = @age
-age(timestamptz|timestamp) interval = @age
+age(timestamptz|timestamp) interval = @age_today
 extract date_part(text, timestamptz|timestamp|date|time|timetz|interval) = @extract
 date_trunc(text, timestamptz) timestamptz = @date_trunc
 date_trunc(text, timestamp) timestamp = @date_trunc
