@@ -12,11 +12,10 @@ import re
 import struct
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Context, Decimal, Inexact, InvalidOperation, Overflow
 from functools import partial
 from typing import Any
-from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -27,6 +26,7 @@ from workers.engines.sql.schema.column_types import BYTEA, CHAR, INET, INTERVAL,
 from workers.engines.sql.schema.table import UNITS, Table
 from workers.engines.sql.values.parameters import parse_array
 from workers.engines.sql.values.result_types import as_extension_type, field_metadata, is_extension_type
+from workers.engines.sql.values.zones import local_offset_s, zone_names
 
 TYPES = {
     "VARCHAR": pa.string(),
@@ -174,7 +174,7 @@ def _converters_for(wanted: pa.DataType, unit: str) -> tuple[str, Callable[[Any]
 
 
 def _parse_or_none(parse: Callable[[str], Any], text: str) -> Any:
-    with suppress(SqlError, ValueError, ArithmeticError, LookupError, OSError):  # the last two: an unknown time zone
+    with suppress(SqlError, ValueError, ArithmeticError, LookupError):
         return parse(text.strip())
     return None
 
@@ -203,9 +203,8 @@ def parse_float(bits: int, text: str) -> float | None:
     return None if math.isinf(value) or (value == 0 and Decimal(text) != 0) else value
 
 
-def _parse_time(text: str) -> datetime:
-    """A time whose date has the year first. Without a zone it is in UTC. If a change of the clocks gives it two
-    meanings, it has the later one, as in queries and in PostgreSQL."""
+def _parse_time(text: str, default_zone: str = "") -> datetime:
+    """A time whose date has the year first. Without a zone it is in the default one, or else in UTC."""
     found = TIME.fullmatch(text)
     if found is None:
         raise ValueError(text)
@@ -215,10 +214,26 @@ def _parse_time(text: str) -> datetime:
         if not 1 <= hour <= 12:
             raise ValueError(text)
         hour = hour % 12 + 12 * (half_of_day.upper() == "PM")
-    offset = timedelta(hours=int(offset_hours or 0), minutes=int(offset_minutes or 0))
-    zone: tzinfo = ZoneInfo(zone_name) if zone_name else timezone(-offset if sign == "-" else offset)
-    time = datetime(year, month, day, hour, minute, second, int(fraction.ljust(6, "0")), zone)
-    return max(time, time.replace(fold=1), key=_since_epoch) if zone_name else time
+    if zone_name and zone_names().get(zone_name.lower()) != zone_name:
+        raise ValueError(text)
+    clock = datetime(year, month, day, hour, minute, second, int(fraction.ljust(6, "0")), UTC)
+    if sign:
+        offset_s = (int(offset_hours) * 3600 + int(offset_minutes or 0) * 60) * (-1 if sign == "-" else 1)
+    elif zone_name or (default_zone and not text.upper().endswith(("Z", "UTC", "GMT"))):
+        offset_s = local_offset_s(zone_name or default_zone, _since_epoch(clock) // 1_000_000)
+    else:
+        return clock
+    return clock.replace(tzinfo=timezone(timedelta(seconds=offset_s)))
+
+
+def respell_in_utc(text: str, default_zone: str) -> str:
+    """The spelling in UTC of a time whose zone may be left out. Any other text stays as it is."""
+    try:
+        return _parse_time(text.strip(), default_zone).astimezone(UTC).isoformat(" ")
+    except ValueError:
+        return text
+    except OverflowError:  # in UTC it lies outside the years 1 to 9999, so it must not convert
+        return f"{text} ({default_zone})"
 
 
 def _since_epoch(time: datetime) -> int:

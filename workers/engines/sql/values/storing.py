@@ -18,7 +18,7 @@ from workers.engines.sql.schema.column_types import OWNED_TYPES, canonical_text
 from workers.engines.sql.schema.table import INTEGERS, NUMERIC_SCALE, UNITS, Column, Command, Table
 from workers.engines.sql.schema.times import round_timestamp
 from workers.engines.sql.values import assignment, documents
-from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, convert_texts
+from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, convert_texts, respell_in_utc
 from workers.engines.sql.values.parameters import format_array, parse_array
 from workers.engines.sql.values.result_types import extension_type_name, unpadded_texts
 from workers.engines.sql.values.rows import encode_column, shortest_float_texts
@@ -64,7 +64,7 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
         with suppress(UnsupportedByPlan):
             return [None if text is None else normalize_text(text, column) for text in given]
     if column.type == ZONED and dialect.zone != "UTC":
-        given = [text and _in_time_zone(text, dialect.zone) for text in given]
+        given = [text and respell_in_utc(text, dialect.zone) for text in given]
     if column.type == "TIMESTAMP" and dialect.postgres:
         given = [text if not text or WITHOUT_ZONE.fullmatch(text) else _clock_time(text) for text in given]
     if all(text is None for text in given):
@@ -125,12 +125,6 @@ def _clock_time(text: str) -> str:
     """Removes the time zone from a timestamp's text."""
     found = TIME.fullmatch(text := text.strip())
     return text if found is None else text[: max(found.end(group) for group in range(3, 9))]
-
-
-def _in_time_zone(text: str, zone: str) -> str:
-    found = TIME.fullmatch(text.strip())
-    has_zone = found is None or any(found.groups()[8:]) or text.rstrip().upper().endswith(("Z", "UTC", "GMT"))
-    return text if has_zone else f"{text.strip()} {zone}"
 
 
 def to_arrow(table: Table, rows: dict[str, Texts]) -> pa.Table:
