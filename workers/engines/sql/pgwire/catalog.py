@@ -43,6 +43,7 @@ from workers.engines.sql.rewrite.statement import prepare_query
 from workers.engines.sql.run.cancellation import CancellableTask
 from workers.engines.sql.schema.table import enum_labels_by_name
 from workers.engines.sql.values.types import NAMES, TYPES
+from workers.engines.sql.values.zones import zone_names
 from workers.engines.sql.wire import Dialect
 
 CATALOGS_MAX = 16  # cached catalogs take some megabytes each
@@ -187,6 +188,8 @@ def _build_database(tables: Tables, qualifier: str) -> Any:
     for name, oid in catalog_rows.INDEX_METHOD_IDS.items():
         script.add("pg_am", oid=oid, amname=name, amtype="i")
     _add_types(script)
+    for name in zone_names().values():
+        script.add("zones", zone_name=name)
     plain = {"relkind": "r", "relpersistence": "p", "relowner": 10}
     script.add("pg_description", objoid=2200, classoid=CLASS_IDS["pg_namespace"], description="standard public schema")
     for name, oid in CLASS_IDS.items():

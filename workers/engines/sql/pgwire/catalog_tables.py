@@ -95,7 +95,6 @@ pg_seclabels objoid:o classoid:o objsubid:i objtype objnamespace:o objname provi
 pg_matviews schemaname matviewname matviewowner tablespace hasindexes:b ispopulated:b definition
 pg_views schemaname viewname viewowner definition
 pg_prepared_xacts transaction:i gid prepared owner database
-pg_timezone_names name abbrev utc_offset is_dst:b
 table_counts seq_scan:l seq_tup_read:l idx_scan:l idx_tup_fetch:l n_tup_ins:l n_tup_upd:l n_tup_del:l n_tup_hot_upd:l
  n_live_tup:l n_dead_tup:l n_mod_since_analyze:l n_ins_since_vacuum:l last_vacuum:t last_autovacuum:t last_analyze:t
  last_autoanalyze:t vacuum_count:l autovacuum_count:l analyze_count:l autoanalyze_count:l
@@ -108,6 +107,7 @@ HELPERS = """
 titles titled:o short_title title
 definitions defined:o texts:a
 serials serial_table serial_column serial_name
+zones zone_name
 """
 
 # Views whose rows come with each query, in a variable of the same name (live_facts.py).
@@ -141,6 +141,8 @@ pg.pg_authid AS SELECT CAST(10 AS UINTEGER) AS oid, getvariable('user') AS rolna
   rolinherit, false AS rolcreaterole, false AS rolcreatedb, true AS rolcanlogin, false AS rolreplication, -1 AS
   rolconnlimit, '********' AS rolpassword, CAST(NULL AS TIMESTAMPTZ) AS rolvaliduntil, false AS rolbypassrls,
   CAST(NULL AS VARCHAR[]) AS rolconfig;
+pg.pg_timezone_names AS SELECT name, abbrev, utc_offset, is_dst FROM system.main.pg_timezone_names() WHERE name IN
+  (SELECT zone_name FROM pg.zones);
 pg.pg_roles AS SELECT * FROM pg.pg_authid;
 pg.pg_user AS SELECT rolname AS usename, oid AS usesysid, false AS usecreatedb, false AS usesuper, false AS userepl,
   false AS usebypassrls, rolpassword AS passwd, rolvaliduntil AS valuntil, rolconfig AS useconfig FROM pg.pg_authid;
