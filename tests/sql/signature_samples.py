@@ -43,6 +43,7 @@ UNITS = "hour second milliseconds day week month quarter year decade century"
 WORDS = {  # for the text at a place of some functions
     ("extract date_part", 0): f"{UNITS} epoch dow isodow doy",
     ("date_trunc", 0): UNITS,
+    ("make_timestamptz", 6): "Asia/Tokyo CET UTC+2 -05:30 +0530 +10 -3",
     ("::date ::timestamp ::timestamptz", 0): "2024-02-29 03/01/26",
     ("encode decode", 1): "hex base64",
     ("convert_to convert_from length", 1): "UTF8",

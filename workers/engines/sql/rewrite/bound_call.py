@@ -22,7 +22,7 @@ from workers.engines.sql.rewrite.sql_type import (
     SqlType,
 )
 
-ARGUMENT_NAMES = "xyzuvw"
+ARGUMENT_NAMES = "xyzuvwt"
 JsonPath = list[str | int]  # keys and positions
 COPIED_NODES_MAX = 100  # a larger argument is not repeated, or nested calls would grow exponentially
 

@@ -25,6 +25,7 @@ from workers.engines.sql.parse.syntax_tree import (
 )
 from workers.engines.sql.rewrite import json_texts, json_values, patterns, wide_numerics
 from workers.engines.sql.rewrite.interval_fields import parse_with_fields
+from workers.engines.sql.rewrite.time_texts import respell_time
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import DIGITS_MAX
@@ -32,7 +33,7 @@ from workers.engines.sql.schema.times import divide_interval, parse_interval
 from workers.engines.sql.values.parameters import array_to_list, is_array_literal
 from workers.engines.sql.values.storing import column_values_as_text
 from workers.engines.sql.values.types import type_named
-from workers.engines.sql.values.zones import zone_in_expression
+from workers.engines.sql.values.zones import zone_in_expression, zone_of_timestamp
 
 MACROS = r"""CREATE MACRO btrim(x) AS trim(x, ' '), (x, characters) AS trim(x, characters);
 CREATE MACRO initcap(x) AS array_to_string(list_transform(regexp_extract_all(x, '[\pL\pN]+|[^\pL\pN]+'),
@@ -97,6 +98,7 @@ NAMED_FIELDS = dict.fromkeys(("Q", "q"), "quarter(x)") | {
     for spell, function in ((str.title, ""), (str.upper, "upper"), (str.lower, "lower"))
     for prefix, padding in (("", "rpad({}, 9, ' ')"), ("FM", "{}"))
 }
+NAMED_FIELDS["OF"] = "left(strftime(x, '%z'), 6)"  # without the seconds of a local mean time
 TIME_PART = re.compile(
     rf'(?i:SSSS)|{"|".join(sorted(TIME_FIELDS | NAMED_FIELDS, reverse=True))}|"[^"\\]*"|.', re.DOTALL
 )
@@ -199,7 +201,9 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "interval": lambda text: INTERVAL_TEXT.format(*parse_interval(text)),
     "interval fields": lambda text, *numbers: INTERVAL_TEXT.format(*parse_with_fields(text, *map(int, numbers))),
     "divide": lambda text, by: INTERVAL_TEXT.format(*divide_interval(parse_interval(text), float(by))),
+    "time": respell_time,
     "zone": zone_in_expression,
+    "zone of timestamp": zone_of_timestamp,
     "jsonb": jsonb_text,
     "uuid": uuid_text,
     "regex": patterns.translate_regex,

@@ -9,6 +9,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     convert_constant,
+    fill_template,
     function_call_node,
     inspect_constant,
 )
@@ -25,18 +26,13 @@ from workers.engines.sql.rewrite.sql_type import (
     SqlType,
     decimal_type,
 )
+from workers.engines.sql.rewrite.time_texts import respell_time
 from workers.engines.sql.values.assignment import QUOTED_INTEGER
 from workers.engines.sql.values.parameters import is_array_literal
-from workers.engines.sql.values.zones import ABBREVIATIONS, zone_in_expression
 
-# Times that duckdb misreads: the year is not first, or they have AM or PM.
-MISREAD = re.compile(r"^\s*\d\d?[-/ ]\d\d?[-/ ]\d|\d ?[AP]M\b", re.IGNORECASE)
-ABBREVIATED = re.compile(rf" ({'|'.join(ABBREVIATIONS)})$", re.IGNORECASE)
-# duckdb wants the era in parentheses behind the date, and otherwise takes it for a time zone.
-BEFORE_CHRIST = re.compile(r"(?i)^(\s*\d+[-/]\d+[-/]\d\d?)([^(]{0,64}?) ?BC\b")
-ERA_AFTER_DATE = r"\1 (BC)\2"
 DATE_BEFORE_OFFSET = re.compile(r"^\s*\d{4}-\d\d?-\d\d?[ T](?=[\d:.]+[+-][\d:]+$)")
-SPACED_OFFSET = re.compile(r"(:\d\d(?:\.\d+)?) ([+-]\d\d(?::?\d\d)?)$")
+DATE_WITHOUT_ZONE = re.compile(r"\s*\d{4}-\d\d?-\d\d?[ T][\d:.]+\s*")
+TIME_ON_DATE = "timezone(x::TIMESTAMP - timezone('UTC', x::TIMESTAMPTZ), x::TIMESTAMPTZ::TIMETZ)"
 
 
 def read_string(node: Node, kind: SqlType) -> Node:
@@ -47,7 +43,9 @@ def read_string(node: Node, kind: SqlType) -> Node:
         case Family.NUMERIC:
             return cast_to(node, _exact_decimal_type(node))
         case Family.DATE | Family.TIME | Family.TIMESTAMP | Family.TIMESTAMPTZ:
-            return convert_constant(node, _respell_time)
+            return convert_constant(node, respell_time)
+        case Family.TIMETZ if inspect_constant(node, _has_date_without_zone):  # duckdb would take today's offset
+            return fill_template(TIME_ON_DATE, x=node) | {BOUND: kind}
         case Family.TIMETZ:  # with a date, duckdb would convert it to UTC
             return convert_constant(node, partial(DATE_BEFORE_OFFSET.sub, ""))
         case Family.INTERVAL:
@@ -83,11 +81,8 @@ def _check_label(kind: SqlType, text: str) -> None:
         raise SqlError("22P02", f'invalid input value for enum: "{text[:64]}"')
 
 
-def _respell_time(text: str) -> str:
-    if MISREAD.search(text):
-        raise SqlError("22007", f'unsupported date or time format: "{text[:64]}"', "write 2026-03-01 22:00:00")
-    text = BEFORE_CHRIST.sub(ERA_AFTER_DATE, text)
-    return SPACED_OFFSET.sub(r"\1\2", ABBREVIATED.sub(lambda name: f" {zone_in_expression(name[1])}", text))
+def _has_date_without_zone(text: str) -> bool:
+    return bool(DATE_WITHOUT_ZONE.fullmatch(text))
 
 
 def _respell_interval(text: str) -> str:

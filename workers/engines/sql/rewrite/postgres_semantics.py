@@ -72,7 +72,7 @@ from workers.engines.sql.rewrite.ordering import (
 )
 from workers.engines.sql.rewrite.padding import pad_in_query
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
-from workers.engines.sql.rewrite.select_parts import is_aggregate_call, is_volatile_call, own_expressions
+from workers.engines.sql.rewrite.select_parts import called_name, is_aggregate_call, is_volatile_call, own_expressions
 from workers.engines.sql.rewrite.signatures import common_type, resolve
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
@@ -275,7 +275,9 @@ class Rewriter:
             case "TABLE_FUNCTION":
                 self._bind_parts(call := source["function"], scope)
                 if (name := call["function_name"].lower()) == "generate_series":
-                    self.calls.rewrite_call(call, name, arguments_of(call))
+                    series = self.calls.rewrite_call(call, name, arguments_of(call))
+                    if called_name(series) != name:
+                        table_functions.unnest_series(source, series)
                 if name == "repeat" and any(self._type_of(one).or_text == TEXT for one in arguments_of(call)[:1]):
                     raise SqlError("0A000", "repeat of a text in FROM is not supported", "call it in a select list")
                 if rows := table_functions.as_subquery(source, self._binder):
@@ -455,10 +457,22 @@ class Rewriter:
             kind = UNRESOLVED if (kind := self._type_of(array)) == UNTYPED else kind
             elements = "list_transform(x, lambda one: rtrim(one, ' '))" if kind.is_padded else "x"
             replace_node(array, expand(f"coalesce({elements}, [NULL])", [array]) | {BOUND: kind})
-        if len(columns := self.bind_query(query, scope)) == 1:
-            other = column_ref_node("compared") | {BOUND: columns[0][1]}
-            if self._compare(node["comparison_type"], [value, other]):
-                node["subquery"]["node"] = build_select([other], subquery_node(query, ["compared"]))
+        columns = self.bind_query(query, scope)
+        values = arguments_of(value) if len(columns) > 1 and value.get("function_name") == "row" else [value]
+        if len(values) != len(columns):
+            return
+        names = [f"compared {place}" for place in range(len(columns))]
+        others = [column_ref_node(name) | {BOUND: kind} for name, (_, kind) in zip(names, columns, strict=True)]
+        is_replaced = False
+        for operand, other in zip(values, others, strict=True):
+            is_replaced |= self._compare(node["comparison_type"], [operand, other])
+            kind = self._type_of(other)
+            may_be_local = kind.family in (Family.DATE, Family.TIMESTAMP) or not kind.is_definite
+            if may_be_local and self._type_of(operand).family is Family.TIMESTAMPTZ:  # duckdb would take it for UTC
+                replace_node(other, cast_to(dict(other), self._type_of(operand)))
+                is_replaced = True
+        if is_replaced:
+            node["subquery"]["node"] = build_select(others, subquery_node(query, names))
 
 
 def _refuse_outer_aggregates(query: Node, own: Sequence[Relation], outer: Sequence[Relation]) -> None:

@@ -22,7 +22,7 @@ from workers.engines.sql.parse.syntax_tree import (
     replace_node,
     string_node,
 )
-from workers.engines.sql.rewrite import json_members, numeric_semantics, patterns
+from workers.engines.sql.rewrite import json_members, numeric_semantics, patterns, zoned_arithmetic
 from workers.engines.sql.rewrite.binder import BOUND, cast_to, field_of
 from workers.engines.sql.rewrite.bound_call import ARGUMENT_NAMES, Call, expand
 from workers.engines.sql.rewrite.functions import (
@@ -33,16 +33,13 @@ from workers.engines.sql.rewrite.functions import (
     to_number_template,
 )
 from workers.engines.sql.rewrite.json_semantics import ISO_TIME, JsonBuilder, json_operation_node, to_json
-from workers.engines.sql.rewrite.literals import ABBREVIATED, BEFORE_CHRIST, ERA_AFTER_DATE, MISREAD
 from workers.engines.sql.rewrite.sql_type import DOUBLE, JSON, JSONB, REAL, TEXT, UNTYPED, Family
+from workers.engines.sql.rewrite.time_texts import RESPELLED
 from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
 
 TYPE_TITLE = "type title"  # the field for PostgreSQL's name of a type that the binder takes for text
 LIKE = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
-CHECKED_TIME = f"""CASE WHEN regexp_matches(x, '{MISREAD.pattern}|{ABBREVIATED.pattern}', 'i')
-    THEN error('SQLSTATE 22007: unsupported date or time format: "' || left(x, 64) || '"')
-    WHEN contains(lower(x), 'bc') THEN regexp_replace(x, '{BEFORE_CHRIST.pattern}', '{ERA_AFTER_DATE}') ELSE x END"""
 ROW_TEXT = "CASE WHEN x IS NOT NULL THEN '(' || array_to_string([field_text(one) FOR one IN y], ',') || ')' END"
 FRACTIONS = dict.fromkeys(("s", "sec", "secs", "second", "seconds"), "0.000001")  # of a microsecond
 FRACTIONS |= dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), "0.001")
@@ -226,7 +223,7 @@ def _split(call: Call) -> Node:
 
 
 def _time_text(_: Call) -> str:
-    return CHECKED_TIME
+    return RESPELLED
 
 
 def _parsed_time(call: Call) -> str:
@@ -262,32 +259,21 @@ def _extract(call: Call) -> str:
 
 
 def _date_trunc(call: Call) -> str:
-    """A century begins with its year 1, and duckdb would round the years before Christ up."""
-    value = "timezone(z, y)" if call.arguments[2:] else "y"
+    """A century begins with its year 1, and duckdb would round the years before Christ up. A unit shorter than a day
+    keeps the offset, so an hour that the clocks repeat counts as two."""
+    has_zone = call.kinds[1].family is Family.TIMESTAMPTZ
+    clock = "timezone(z, y)" if call.arguments[2:] else "y::TIMESTAMP" if has_zone else "y"
+    start = f"date_trunc(x, {clock})"
     if period := PERIODS.get((call.text(0) or "").lower()):
         length, first = period
-        year = f"floor((year({value}::TIMESTAMP) - {first})::DOUBLE / {length})::BIGINT * {length} + {first}"
-        value = f"CASE WHEN isinf(y) THEN {value}::TIMESTAMP ELSE make_date({year}, 1, 1)::TIMESTAMP END"
-    else:
-        value = f"date_trunc(x, {value})"
-    return f"timezone(z, {value})" if call.arguments[2:] else value
-
-
-def _has_one_field(interval: str) -> bool:
-    return sum(int(digits) > 0 for digits in re.findall(r"\d+", interval)) < 2
-
-
-def _add_interval(call: Call) -> Node | str:
-    """PostgreSQL adds months, days and then the time. In a zone, duckdb reverses that order when it goes back."""
-    place = int(call.kinds[0].family is not Family.INTERVAL)
-    if call.rewriter.is_stored or inspect_constant(call.arguments[place], _has_one_field):
-        return call.node
-    time, interval = "xy" if place else "yx"
-    months = f"to_months(12 * year({interval}) + month({interval}))"
-    days = f"to_days(day({interval}))"
-    parts = f" {call.name} ".join([time, months, days, f"({interval} - {months} - {days})"])
-    has_one_field = f"{months} = INTERVAL 0 DAY AND (day({interval}) = 0 OR {days} = {interval})"
-    return f"CASE WHEN {has_one_field} THEN native ELSE {parts} END"
+        year = f"floor((year({clock}) - {first})::DOUBLE / {length})::BIGINT * {length} + {first}"
+        start = f"CASE WHEN isinf(y) THEN {clock} ELSE make_date({year}, 1, 1)::TIMESTAMP END"
+    if not has_zone:
+        return start
+    is_short_unit = "hour(date_trunc(x, TIMESTAMP '2000-01-01 01:00:00')) = 1"
+    with_same_offset = f"make_timestamptz(epoch_us(y) - epoch_us({clock}) + epoch_us({start}))"
+    with_own_offset = f"timezone(z, {start})" if call.arguments[2:] else f"({start})::TIMESTAMPTZ"
+    return f"CASE WHEN {is_short_unit} AND isfinite(y) THEN {with_same_offset} ELSE {with_own_offset} END"
 
 
 def _age(call: Call) -> Node:
@@ -369,7 +355,7 @@ def _json_object(call: Call) -> Node:
 
 
 RULES: dict[str, Callable[[Call], Node | str]] = {
-    "add_interval": _add_interval,
+    "add_interval": zoned_arithmetic.add_interval,
     "age": _age,
     "age_today": _age_today,
     "arithmetic": _exact_arithmetic,
@@ -407,4 +393,5 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "to_char": _to_char,
     "to_number": _to_number,
     "type_name": _type_name,
+    "zoned_series": zoned_arithmetic.series,
 }

@@ -7,7 +7,7 @@ type, duckdb tells it. `::text` is the cast to text, and `//` is how duckdb's pa
 `~~` is LIKE, and `~~*_any` is ILIKE ANY.
 Without an implementation, duckdb's own is right. Otherwise it is one of these:
 
-    an expression of the arguments x, y, z, u, v and w, in which `native` is duckdb's own call
+    an expression of the arguments x, y, z, u, v, w and t, in which `native` is duckdb's own call
     @python name, @json name    an operation of functions.py or json_values.py
     @refused advice
     @name                       a rule of rules.py
@@ -161,27 +161,29 @@ get_bit set_bit bit_count(bytea, int?...) = @refused use encode
     THEN to_days(trunc(day(x) / y::DOUBLE)::INTEGER) + to_microseconds(
     (epoch_us(x - to_days(day(x))) / y::DOUBLE + (day(x) / y::DOUBLE % 1 * 86400000000)::BIGINT)::BIGINT)
     ELSE divide_interval(x, y) END
-age(timestamp, timestamp) interval = @age
 age(timestamptz, timestamptz) interval = @age
+age(timestamp, timestamp) interval = @age
 age(timestamptz|timestamp) interval = @age_today
 extract date_part(text, timestamptz|timestamp|date|time|timetz|interval) = @extract
 date_trunc(text, timestamptz) timestamptz = @date_trunc
 date_trunc(text, timestamp) timestamp = @date_trunc
 date_trunc(text, timestamptz, zone) timestamptz = @date_trunc
-date_bin(interval, timestamp, timestamp) timestamp = CASE WHEN isinf(y) AND x IS NOT NULL AND isinf(z) THEN y
-    ELSE native END
 date_bin(interval, timestamptz, timestamptz) = CASE WHEN isinf(y) AND x IS NOT NULL AND isinf(z) THEN y
     ELSE timezone('UTC', date_bin(x, timezone('UTC', y), timezone('UTC', z))) END
+date_bin(interval, timestamp, timestamp) timestamp = CASE WHEN isinf(y) AND x IS NOT NULL AND isinf(z) THEN y
+    ELSE native END
 timezone(zone, timestamptz|timestamp)
 isfinite(date|timestamp|timestamptz) bool
 make_date(int4, int4, int4) date = make_date(at_least(x, 1), y, z)
 make_time(int4, int4, float) time
 make_timestamp(int4, int4, int4, int4, int4, float) timestamp = make_timestamp(at_least(x, 1), y, z, u, v, w)
 make_timestamptz(int4, int4, int4, int4, int4, float) timestamptz = make_timestamp(at_least(x, 1), y, z, u, v, w)
+make_timestamptz(int4, int4, int4, int4, int4, float, text) timestamptz = timezone(
+    text_operation('zone of timestamp', [t]), make_timestamp(at_least(x, 1), y, z, u, v, w))
 to_timestamp(float) timestamptz
 to_timestamp(text, fields) timestamptz = @parsed_time
 to_date(text, fields) date = @parsed_time
-to_char(timestamptz|timestamp|date, text) text = @to_char
+to_char(timestamptz|timestamp, text) text = @to_char
 to_char(float|interval, text) = @refused use round, printf or extract
 now transaction_timestamp() timestamptz
 statement_timestamp clock_timestamp() timestamptz = now()
@@ -211,7 +213,7 @@ array_to_string(texts, text, text) text = CASE WHEN y IS NOT NULL
 unnest(array)
 generate_series(int, int)
 generate_series(int, int, int) = generate_series(x, y, CASE z WHEN 0 THEN error('SQLSTATE 22023: step 0') ELSE z END)
-generate_series(timestamptz, timestamptz, interval)
+generate_series(timestamptz, timestamptz, interval) = @zoned_series
 generate_series(timestamp, timestamp, interval)
 
 -> ->>(json, text|int) = @member

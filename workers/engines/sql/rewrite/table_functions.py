@@ -57,6 +57,14 @@ def as_subquery(source: Node, binder: Binder) -> Node | None:
     return subquery_node(build_select(picked, argument_row), source["column_name_alias"])
 
 
+def unnest_series(source: Node, elements: Node) -> None:
+    """Replaces a call of generate_series by the elements of a list, under the same names."""
+    source["alias"] = source["alias"] or "generate_series"
+    column = "generate_series" if source.get("with_ordinality") == "WITH_ORDINALITY" else source["alias"]
+    source["column_name_alias"] = source["column_name_alias"] or [column]
+    source["function"] = function_call_node("unnest", elements)
+
+
 def keep_duckdb_json_each(query: Node, table_columns: Iterable[Iterable[str]]) -> None:
     """duckdb's json_each has further columns. A query that names one gets that function, by its form with a path."""
     for source in from_clause_items(query["from_table"]):
