@@ -17,7 +17,8 @@ from psycopg.types.numeric import Float4
 from tests.process.node import ROOT, Node
 from tests.process.postgresql import postgresql
 from tests.process.test_postgresql import again, connected
-from tests.sql import damaged_texts
+from tests.seeds import SEED
+from tests.sql import damaged_texts, random_times
 from tests.sql.random_orders import OrderScript
 from tests.sql.random_ranges import range_scripts
 from tests.sql.random_tables import Script, Statement, numeric_script
@@ -522,6 +523,20 @@ def test_random_sets_and_sequence_calls_have_the_same_order(servers: list[str], 
     report = [f"{text}\n  PostgreSQL: {pair[0]!s:.200}\n  the node: {pair[1]!s:.200}" for text, pair in found.items()]
     if report:
         pytest.fail("\n".join(report), pytrace=False)
+
+
+@pytest.mark.parametrize("zone", random_times.ZONES)
+def test_random_times_around_changes_of_the_clocks_are_the_same(servers: list[str], zone: str) -> None:
+    options = f"-c TimeZone={zone}"
+    with (
+        # Where the clocks skip, PostgreSQL's merge join of timestamps with and without a zone fails.
+        psycopg.connect(servers[0], autocommit=True, options=f"{options} -c enable_mergejoin=off") as real,
+        psycopg.connect(servers[1], autocommit=True, options=options) as node,
+    ):
+        for text, may_be_refused in random_times.time_script(zone, SEED):
+            wanted = outcome(real, text)
+            assert not isinstance(wanted, str), text
+            assert outcome(node, text) in ([wanted, "error 0A"] if may_be_refused else [wanted]), text
 
 
 def test_binary_copy_has_the_same_bytes(servers: list[str]) -> None:
