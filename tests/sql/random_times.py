@@ -10,7 +10,7 @@ YEARS = range(2016, 2023)
 ROWS = 24
 UNITS = ("second", "minute", "hour", "day", "week", "month", "year")
 STEPS = ("1 day", "7 days", "1 month", "24 hours", "1 day 30 minutes", "1 month 1 day 1 hour")
-SPELLINGS = ("UTC+3", "GMT-2", "utc+05:30", "UTC", "Z", "+03", "-0330", "CET", "EST", "NST", "ART", "ACT")
+SPELLINGS = ("UTC+3", "GMT-2", "utc+05:30", "UTC", "+03", "-0330", "CET", "EST", "NST", "ART", "ACT")
 TABLE = """CREATE TABLE moments (id int PRIMARY KEY, z timestamptz, t timestamp, d date, step interval, written text,
     indexed timestamptz); CREATE INDEX ON moments (indexed)"""
 VALUES = """z; z::date; z::timestamp; z::time; t::timestamptz; d::timestamptz; z::text; z - t; z - d; z < t; z = d

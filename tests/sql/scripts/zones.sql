@@ -21,6 +21,7 @@ SELECT * FROM generate_series('2020-10-24 02:30'::timestamptz, '2020-10-25 02:45
 SELECT series, g FROM (VALUES (1, '2000-01-01'::timestamptz)) AS v (series, instant), generate_series(instant, instant + '1 day', '1 day') AS g
 SELECT count(*) FROM generate_series('2000-01-01'::timestamptz, '2000-03-01', '1 day 1 hour')
 SELECT count(*) FROM generate_series('2000-01-01'::timestamptz, '2001-01-01', 2 * interval '1 hour')
+SELECT g.g, '10:00:00 Z'::time FROM generate_series(date '2020-01-01', date '2020-01-02', '1 day') WITH ORDINALITY AS g
 SELECT * FROM generate_series(now(), NULL, '1 day')
 SELECT date_trunc('hour', 'infinity'::timestamptz), date_trunc('day', '-infinity'::timestamptz, 'Asia/Tokyo'), 'infinity'::timestamptz + '1 month 1 day 1 hour'
 SELECT (1, 'a'::char(3)) IN (SELECT 1, 'a'::char(5)), (1, '{"a": 1}'::jsonb) IN (SELECT 1, '{"a": 1.0}'::jsonb), (1, 0.1::real) IN (SELECT 1, 0.1), (1, '2020-01-01') IN (SELECT 1, '2020-01-01'::timestamptz)

@@ -48,6 +48,7 @@ UNBOUNDED_FIELD = re.compile(r"epoch|julian|(iso)?years?|y|yrs?|dec.*|cent.*|mil
 PERIODS = dict.fromkeys(("dec", "decs", "decade", "decades"), (10, 0))
 PERIODS |= dict.fromkeys(("c", "cent", "century", "centuries"), (100, 1))
 PERIODS |= dict.fromkeys(("mil", "mils", "millennium", "millenniums", "millennia", "millenium"), (1000, 1))
+CLOCK_FIELD = re.compile("HH|MI|OF|TZ", re.IGNORECASE)  # the fields of to_char that a zone can change for a date
 INFINITE_AGE = "SQLSTATE 22008: age of an infinite time is not supported"
 EARLY_YEAR = "SQLSTATE 0A000: to_char of a year before Christ is not supported: use extract"
 INFINITE_FIELD = "SQLSTATE 0A000: extract from an infinite time is not supported: use date_part"
@@ -288,7 +289,9 @@ def _age_today(call: Call) -> Node:
 
 
 def _to_char(call: Call) -> Node:
-    """Each field that strftime lacks is a part of its own."""
+    """Each field that strftime lacks is a part of its own. A date stands for its start in the session's zone."""
+    if call.kinds[0].family is Family.DATE and CLOCK_FIELD.search(call.text(1) or "HH"):
+        call = call._replace(arguments=[expand("x::TIMESTAMPTZ", call.arguments[:1]), call.arguments[1]])
     if not call.rewriter.is_stored and "yy" in (call.text(1) or "yy").lower():
         checked = expand(f"CASE WHEN era(x) = 0 THEN error('{EARLY_YEAR}') ELSE x END", call.arguments[:1])
         call = call._replace(arguments=[checked, call.arguments[1]])

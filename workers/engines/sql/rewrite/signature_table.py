@@ -183,7 +183,7 @@ make_timestamptz(int4, int4, int4, int4, int4, float, text) timestamptz = timezo
 to_timestamp(float) timestamptz
 to_timestamp(text, fields) timestamptz = @parsed_time
 to_date(text, fields) date = @parsed_time
-to_char(timestamptz|timestamp, text) text = @to_char
+to_char(timestamptz|timestamp|date, text) text = @to_char
 to_char(float|interval, text) = @refused use round, printf or extract
 now transaction_timestamp() timestamptz
 statement_timestamp clock_timestamp() timestamptz = now()

@@ -60,8 +60,7 @@ def as_subquery(source: Node, binder: Binder) -> Node | None:
 def unnest_series(source: Node, elements: Node) -> None:
     """Replaces a call of generate_series by the elements of a list, under the same names."""
     source["alias"] = source["alias"] or "generate_series"
-    column = "generate_series" if source.get("with_ordinality") == "WITH_ORDINALITY" else source["alias"]
-    source["column_name_alias"] = source["column_name_alias"] or [column]
+    source["column_name_alias"] = source["column_name_alias"] or [source["alias"]]
     source["function"] = function_call_node("unnest", elements)
 
 
@@ -85,10 +84,8 @@ def resolve_aliases(query: Node, result_names: list[str]) -> None:
             continue
         name, columns = source["function"]["function_name"].lower(), set_returning_function_columns(source["function"])
         if len(columns) == 1 or name in ("unnest", "generate_series"):
-            if (
-                not (columns or _has_several_arrays(source["function"]))
-                and source.get("with_ordinality") != "WITH_ORDINALITY"
-            ):
+            has_ordinals = source.get("with_ordinality") == "WITH_ORDINALITY"
+            if name == "generate_series" or not (columns or _has_several_arrays(source["function"]) or has_ordinals):
                 name = alias  # as duckdb tells the binder
             own = {id(one) for one in find_expressions(source)}
             for item, result_name in zip(query["select_list"], result_names, strict=True):

@@ -56,22 +56,22 @@ def add_interval(call: Call) -> Node | str:
 
 def series(call: Call) -> Node | str:
     """The list of a series. With a step of days or of months, duckdb's local times are right. With several fields, one
-    wrong element would shift all later ones, so its list is checked."""
+    wrong element would shift all later ones, so each step is checked."""
     used = inspect_constant(call.arguments[2], _used_fields)
     if used and not (used.months or used.days):
         return call.node
     start, stop, step = (f"series['{name}']" for name in ("start", "stop", "step"))
     native = f"generate_series({start}, {stop}, {step})"
-    months = MONTHS.format(step)
-    days = DAYS.format(step)
-    later = f"list_transform({native}, lambda instant, place: if(place = 1, instant, instant::TIMESTAMP::TIMESTAMPTZ))"
+    later = f"list_transform({native}, lambda instant: if(instant = {start}, instant, instant::TIMESTAMP::TIMESTAMPTZ))"
     with_one_field = f"list_filter({later}, lambda instant: instant <= greatest({start}, {stop}))"
-    following = _sum_template("instant", "+", step)
-    is_past_end = f"{following} NOT BETWEEN least({start}, {stop}) AND greatest({start}, {stop})"
-    agrees = f"""list_transform(list_zip({native}, {native}[2:]), lambda pair: list_transform([pair[1]],
-        lambda instant: coalesce({following} = pair[2], {is_past_end}))[1])"""
-    elements = f"""CASE WHEN {months} = INTERVAL 0 DAY AND day({step}) = 0 THEN {native}
-        WHEN epoch_us({step} - {months} - {days}) = 0 AND ({months} = INTERVAL 0 DAY OR day({step}) = 0)
-        THEN {with_one_field} WHEN list_contains({agrees}, false) THEN error('{UNEVEN_SERIES}') ELSE {native} END"""
+    agrees = f"{_sum_template('instant', '+', step, used)} = instant + {step}"
+    checked = f"list_transform({native}, lambda instant: if({agrees}, instant, error('{UNEVEN_SERIES}')))"
+    if used:
+        elements = with_one_field if sum(used) == 1 else checked
+    else:
+        months = MONTHS.format(step)
+        elements = f"""CASE WHEN {months} = INTERVAL 0 DAY AND day({step}) = 0 THEN {native}
+            WHEN {step}::VARCHAR IN ({months}::VARCHAR, {DAYS.format(step)}::VARCHAR) THEN {with_one_field}
+            ELSE {checked} END"""
     # A lambda cannot contain an argument, which may be a subquery.
     return f"list_transform([{{'start': x, 'stop': y, 'step': z}}], lambda series: {elements})[1]"

@@ -26,7 +26,7 @@ ISO_OFFSET = re.compile(r"([+-])(\d\d??):?(\d\d)?", re.ASCII)
 FIXED = re.compile(r"GMT([+-])(\d\d):(\d\d)")  # duckdb's name for a fixed offset, east of Greenwich
 # PostgreSQL takes these for so many hours east of Greenwich, or for this zone. duckdb takes them for other zones.
 ABBREVIATIONS = {
-    "HST": -10, "PST": -8, "MST": -7, "CST": -6, "ACT": -5, "EST": -5, "AST": -4, "NST": -3.5, "WET": 0, "Z": 0,
+    "HST": -10, "PST": -8, "MST": -7, "CST": -6, "ACT": -5, "EST": -5, "AST": -4, "NST": -3.5, "WET": 0,
     "BST": 1, "CET": 1, "MET": 1, "EET": 2, "IST": 2, "EAT": 3, "JST": 9, "ART": "America/Argentina/Buenos_Aires",
 }  # fmt: skip
 DAY_S = 86_400  # no zone has changed its offset twice in one day
