@@ -53,6 +53,8 @@ RELATION = "relation"  # the field for Relation.number, in an item of FROM and i
 STAR_COLUMNS = "star columns"  # the field for references to the columns that a star stands for
 UNNAMED = "?column?"
 ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
+PICKING = ("lag", "lead", "first_value", "last_value", "nth_value", "nullif")  # they give their first argument
+ORDERED_SETS = ("mode", "quantile_disc")  # they give one of the values of WITHIN GROUP
 PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
 STAR_OPTIONS = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list", "columns", "expr")
 Columns = tuple[tuple[str, SqlType], ...]  # names and types; empty if they cannot be found
@@ -100,6 +102,22 @@ def alternatives(node: Node) -> list[Node]:
     return list(node["children"]) if node["type"] == "OPERATOR_COALESCE" else []
 
 
+def picked_value(call: Node) -> Node | None:
+    """The expression whose value in some row is the call's result, if there is one."""
+    name = call.get("function_name", "").lower()
+    if name in ORDERED_SETS and len(call["arguments"]) == (name != "mode"):
+        return next((order["expression"] for order in call.get("order_bys", {}).get("orders", ())), None)
+    return call["arguments"][0]["expression"] if name in PICKING and call["arguments"] else None
+
+
+def is_array_of_rows(query: Node) -> bool:
+    """Whether it is the parser's form of ARRAY(SELECT …)."""
+    match query:
+        case {"select_list": [{"else_expr": {"function_name": "array_agg"} as call}]}:
+            return not call.get("query_location_length")
+    return False
+
+
 def field_of(row: Node, place: int) -> Node:
     return function_call_node("struct_extract_at", row | {"alias": ""}, integer_node(place + 1))
 
@@ -107,6 +125,14 @@ def field_of(row: Node, place: int) -> Node:
 def _stand_in(kind: SqlType, name: str = "") -> Node:
     """A value that is no constant, and may stand beside an aggregate."""
     return cast_to(fill_template("CASE WHEN random() < 0 THEN '' END"), kind) | {"alias": name}
+
+
+def _over_all_rows(call: Node) -> Node:
+    """A call without its window and DISTINCT. They do not change its type, and duckdb refuses stand-ins there."""
+    if call["class"] == "WINDOW":
+        call = call | {"partitions": [], "orders": [], "start_expr": None, "end_expr": None}
+        call |= {"start": "UNBOUNDED_PRECEDING", "end": "CURRENT_ROW_RANGE", "exclude_clause": "NO_OTHER"}
+    return call | {"distinct": False} if call.get("distinct") else call
 
 
 def _first_type(columns: Columns) -> SqlType:
@@ -259,6 +285,8 @@ class Binder:
                 return parse_type(name)
             case {"class": "CAST"}:
                 return self.named_type(node["type_expr"])
+            case {"subquery_type": "SCALAR", "subquery": {"node": query}} if is_array_of_rows(query):
+                return _first_type(query["from_table"][BOUND]).array
             case {"subquery_type": "SCALAR", "subquery": {"node": query}}:
                 return _first_type(query[BOUND]).or_text
             case {"class": "COLUMN_REF" | "STAR" | "LAMBDA"}:
@@ -269,6 +297,9 @@ class Binder:
             return BOOLEAN
         if values := alternatives(node):
             return self.common_type(map(self.type_of, values)).or_text
+        if (picked := picked_value(node)) and (kind := self.type_of(picked)) != kind.in_duckdb:
+            return kind
+        node = _over_all_rows(node)
         kinds = {self.type_of(one) for one in child_expressions(node) if one["class"] not in ("LAMBDA", "STAR")}
         kind = UNRESOLVED if UNRESOLVED in kinds else self._ask_type(self._on_stand_ins(node))
         if _as_row(kind).element in kinds:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     arguments_of,
@@ -16,7 +17,7 @@ from workers.engines.sql.parse.syntax_tree import (
     select_all,
     subquery_node,
 )
-from workers.engines.sql.rewrite.binder import BOUND, Columns, cast_to
+from workers.engines.sql.rewrite.binder import BOUND, ORDERED_SETS, Columns, cast_to, picked_value
 from workers.engines.sql.rewrite.functions import text_operation_node
 from workers.engines.sql.rewrite.json_semantics import json_operation_node
 from workers.engines.sql.rewrite.sql_type import (
@@ -53,6 +54,13 @@ def rewrite_sort_keys(node: Node, type_of: Callable[[Node], SqlType], columns: C
             if node["type"] == "SET_OPERATION_NODE":  # it can be sorted only by its columns
                 outer = select_all(subquery_node(node | {"modifiers": []}))
                 replace_node(node, outer | {"modifiers": node["modifiers"], BOUND: columns})
+
+
+def check_ordered_set(call: Node, type_of: Callable[[Node], SqlType]) -> None:
+    """The result of such an aggregate would be a sort key instead of its value. Raises SqlError."""
+    value = picked_value(call) if call["function_name"].lower() in ORDERED_SETS else None
+    if value and has_own_order(kind := type_of(value)) and not kind.is_enum:
+        raise SqlError("0A000", f"WITHIN GROUP of {str(kind).lower()} is not supported", "use ORDER BY and LIMIT")
 
 
 def sort_distinct_values(call: Node) -> None:

@@ -51,6 +51,7 @@ from workers.engines.sql.rewrite.binder import (
     as_table_columns,
     cast_to,
     field_of,
+    is_array_of_rows,
 )
 from workers.engines.sql.rewrite.bound_call import expand
 from workers.engines.sql.rewrite.calls import NATIVE, CallRewriter
@@ -65,6 +66,7 @@ from workers.engines.sql.rewrite.numeric_semantics import (
     wide_common_type,
 )
 from workers.engines.sql.rewrite.ordering import (
+    check_ordered_set,
     has_own_order,
     rewrite_sort_keys,
     sort_distinct_values,
@@ -401,6 +403,7 @@ class Rewriter:
                     return function_call_node(function, self._clock(name), *arguments)
                 if len(columns := set_returning_function_columns(node)) == 1:
                     return columns[0]
+                check_ordered_set(node, self._type_of)
                 rewrite_sort_keys(node, self._type_of, ())
                 sort_distinct_values(node)
                 if name == "count" and node.get("distinct") and [*map(self._type_of, arguments)] == [JSONB]:
@@ -566,7 +569,6 @@ def _inherited_name(node: Node) -> str:
             return _inherited_name(inner)
         case {"subquery_type": "EXISTS"}:
             return "exists"
-        case {"subquery_type": "SCALAR", "subquery": {"node": {"select_list": [item]}}}:
-            is_array = item["class"] == "CASE" and not item.get("query_location_length")  # the parser's ARRAY(SELECT …)
-            return "array" if is_array else item["alias"] or _default_column_name(item)
+        case {"subquery_type": "SCALAR", "subquery": {"node": {"select_list": [item]} as query}}:
+            return "array" if is_array_of_rows(query) else item["alias"] or _default_column_name(item)
     return OPERATOR_NAMES.get(node["type"], "")

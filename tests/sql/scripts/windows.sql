@@ -1,0 +1,23 @@
+SET TIME ZONE 'Europe/Berlin'
+CREATE TABLE readings (id int PRIMARY KEY, n bigint, price numeric(8, 2), share float8, seen timestamptz, wait interval, note text, data bytea, doc jsonb, code char(3), tags text[])
+INSERT INTO readings VALUES (1, 7, 1.50, 1e15, '2020-10-24 02:30+02', '14 months 3 hours', 'straße', '\x00ff', '{"a": 1.0}', 'a', '{a,"b c"}'), (2, 2, 2.25, 3, '2020-10-27 00:00+01', '1 day', 'b', '', '{"a": 1}', 'b', '{}')
+SELECT lag(seen) OVER (ORDER BY id) + interval '1 day', lead(seen) OVER (ORDER BY id) - seen FROM readings ORDER BY id
+SELECT first_value(seen) OVER (PARTITION BY id) IN (SELECT date '2020-10-27') FROM readings ORDER BY id
+SELECT day FROM (SELECT seen, lead(seen) OVER (ORDER BY id) AS until FROM readings) AS spans, generate_series(seen, until, '1 day') AS day
+SELECT sum(n) OVER (ORDER BY id) / 2 = 3.5, rank() OVER (ORDER BY id) / 2, round(sum(price) OVER (PARTITION BY id) / 7, 16) FROM readings ORDER BY id
+SELECT round(100 * price / sum(price) OVER (PARTITION BY n > 0), 2), round(avg(price) OVER (ORDER BY id ROWS 1 PRECEDING), 2) FROM readings ORDER BY id
+SELECT (lag(share) OVER (ORDER BY id))::text, (lag(wait) OVER (ORDER BY id))::text, (lag(data) OVER (ORDER BY id))::text FROM readings ORDER BY id
+SELECT (lag(tags) OVER (ORDER BY id))::text, upper(lag(note) OVER (ORDER BY id)) FROM readings WHERE id = 2
+SELECT lag(doc) OVER (ORDER BY id) = doc, lag(doc) OVER (ORDER BY id) -> 'a', lag(code) OVER (ORDER BY id) = 'a  ' FROM readings ORDER BY id
+SELECT lag(code) OVER (ORDER BY id), min(code) OVER (ORDER BY id RANGE BETWEEN 1 PRECEDING AND CURRENT ROW EXCLUDE CURRENT ROW) FROM readings ORDER BY id
+SELECT extract(epoch FROM seen - lag(seen) OVER (ORDER BY id)), lag(wait) OVER (ORDER BY id) / 2 FROM readings ORDER BY id
+SELECT repeat('a', (row_number() OVER (ORDER BY id))::int), 'row ' || row_number() OVER (ORDER BY id), row_number() OVER (ORDER BY id) % 2 FROM readings ORDER BY id
+SELECT seen::date - (row_number() OVER (ORDER BY id))::int, seen - row_number() OVER (ORDER BY id) * interval '1 day' FROM readings ORDER BY id
+SELECT id FROM (SELECT id, row_number() OVER (PARTITION BY code ORDER BY seen DESC) AS place FROM readings) AS ranked WHERE place = '1' ORDER BY id
+SELECT (array_agg(DISTINCT note))::text, (array_agg(DISTINCT seen))[1] + interval '1 day', (array_agg(DISTINCT share))[1]::text FROM readings
+SELECT (ARRAY(SELECT note FROM readings ORDER BY id))::text, (ARRAY(SELECT seen FROM readings ORDER BY id))[1] + interval '1 day'
+SELECT ARRAY(SELECT doc FROM readings ORDER BY id), ARRAY(SELECT '10.0.0.1'::inet), ARRAY(SELECT 'a'), ARRAY(SELECT n FROM readings WHERE false)
+SELECT array_to_string(ARRAY(SELECT share FROM readings ORDER BY id), ',')
+SELECT ARRAY(SELECT price FROM readings ORDER BY id) || 3.75, ARRAY(SELECT id FROM readings ORDER BY id) = '{1,2}', to_json(ARRAY(SELECT note FROM readings ORDER BY id)), ARRAY(SELECT (id, note) FROM readings ORDER BY id)
+SELECT mode() WITHIN GROUP (ORDER BY code), percentile_disc(ARRAY[0.5, 1]) WITHIN GROUP (ORDER BY note), nullif(min(code), 'b') FROM readings
+DROP TABLE readings
