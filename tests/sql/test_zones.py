@@ -16,7 +16,7 @@ from workers.engines.sql.wire import Dialect
 
 # The versions and builds of the time zone database disagree about these.
 DISPUTED = {"America/Vancouver": 2027, "Africa/Casablanca": 2027, "Europe/Amsterdam": 1930, "Europe/Stockholm": 1945}
-SKIPPED_DAY = {"Pacific/Apia": 2011}
+UNUSUAL = {"Pacific/Apia": 2011, "Asia/Manila": 1500, "America/New_York": 9000}  # Apia skipped a day
 QUERY = """SELECT clock::VARCHAR || ' {zone}', clock::TIMESTAMPTZ AS instant, instant - INTERVAL 1 SECOND AS earlier,
     [instant::TIMESTAMP, earlier::TIMESTAMP]::VARCHAR[]
     FROM range(make_date({year}, 1, 1), make_date({year} + 1, 1, 1), INTERVAL 30 MINUTE) AS clocks (clock)"""
@@ -31,7 +31,7 @@ def check_year(zone, year):
     assert [[text[:19] for text in pair] for pair in zip(*printed, strict=True)] == texts.to_pylist(), (zone, year)
 
 
-@pytest.mark.parametrize(("zone", "year"), (DISPUTED | SKIPPED_DAY).items())
+@pytest.mark.parametrize(("zone", "year"), (DISPUTED | UNUSUAL).items())
 def test_a_stored_time_is_the_one_that_expressions_compute_and_prints_the_same(zone, year):
     check_year(zone, year)
 

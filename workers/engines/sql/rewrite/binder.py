@@ -54,7 +54,7 @@ STAR_COLUMNS = "star columns"  # the field for references to the columns that a 
 UNNAMED = "?column?"
 ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
 PICKING = ("lag", "lead", "first_value", "last_value", "nth_value", "nullif")  # they give their first argument
-ORDERED_SETS = ("mode", "quantile_disc")  # they give one of the values of WITHIN GROUP
+ORDERED_SETS = {"mode": 0, "quantile_disc": 1}  # with so many arguments, they give one of the values of WITHIN GROUP
 PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
 STAR_OPTIONS = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list", "columns", "expr")
 Columns = tuple[tuple[str, SqlType], ...]  # names and types; empty if they cannot be found
@@ -105,7 +105,7 @@ def alternatives(node: Node) -> list[Node]:
 def picked_value(call: Node) -> Node | None:
     """The expression whose value in some row is the call's result, if there is one."""
     name = call.get("function_name", "").lower()
-    if name in ORDERED_SETS and len(call["arguments"]) == (name != "mode"):
+    if name in ORDERED_SETS and len(call["arguments"]) == ORDERED_SETS[name]:
         return next((order["expression"] for order in call.get("order_bys", {}).get("orders", ())), None)
     return call["arguments"][0]["expression"] if name in PICKING and call["arguments"] else None
 

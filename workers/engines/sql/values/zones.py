@@ -31,7 +31,10 @@ ABBREVIATIONS = {
 }  # fmt: skip
 DAY_S = 86_400  # no zone has changed its offset twice in one day
 BLOCK_DAYS = 512  # the offsets of so many days are fetched together, in about a millisecond
-SECONDS_MAX = 9_000_000_000_000  # duckdb's times end a little later
+# No offset changed before 1800, and from 2200 on the rules repeat with the calendar. That bounds a result's blocks.
+FIRST_S = -62_091 * DAY_S
+REPEATING_S = 84_006 * DAY_S
+CYCLE_S = 146_097 * DAY_S  # 400 years
 OFFSETS = """SELECT list_transform(range(?, ?, ?),
     lambda unix_s: epoch_us(timezone(?, make_timestamptz(unix_s * 1000000))) // 1000000 - unix_s)"""
 
@@ -104,7 +107,8 @@ def utc_offset_s(zone: str, unix_s: int) -> int:
     """How far the clocks of a zone, named as in duckdb, are ahead of UTC at that time. Raises SqlError."""
     if fixed := FIXED.fullmatch(zone):
         return (int(fixed[2]) * 3600 + int(fixed[3]) * 60) * (-1 if fixed[1] == "-" else 1)
-    day = min(max(unix_s, -SECONDS_MAX), SECONDS_MAX) // DAY_S
+    unix_s = max(unix_s, FIRST_S) if unix_s < REPEATING_S else REPEATING_S + (unix_s - REPEATING_S) % CYCLE_S
+    day = unix_s // DAY_S
     block, place = divmod(day, BLOCK_DAYS)
     before, after = _offsets_at_midnight(zone, block)[place : place + 2]
     return before if before == after or unix_s < _time_of_change(zone, day) else after
