@@ -42,6 +42,8 @@ def _format_decimals(values: pa.Array, scale: pa.Array) -> pa.Array:
 
 
 def _product(left: pa.Array, right: pa.Array, left_scale: pa.Array, right_scale: pa.Array, scale: pa.Array) -> pa.Array:
+    if len(left) == 0:  # duckdb leaves out the rows with a NULL
+        return left
     exact = pc.multiply(*_decimal_operands(left, right, left_scale, right_scale))
     rounded = _round_to_scale(exact, scale)
     inexact = pc.abs(exact.filter(pc.not_equal(exact, rounded))).cast(pa.float64())
@@ -53,6 +55,8 @@ def _product(left: pa.Array, right: pa.Array, left_scale: pa.Array, right_scale:
 def _quotient(
     left: pa.Array, right: pa.Array, left_scale: pa.Array, right_scale: pa.Array, scale: pa.Array
 ) -> pa.Array:
+    if len(left) == 0:
+        return left
     dividends, divisors = _decimal_operands(left, right, left_scale, right_scale)
     if pc.any(pc.equal(divisors, pa.scalar(0, divisors.type))).as_py():
         raise ZeroDivisionError
