@@ -11,6 +11,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     cast_node,
+    column_ref_node,
     fill_template,
     function_call_node,
     is_string_constant,
@@ -44,8 +45,9 @@ TIME = f"to_json({ISO_TIME})"
 TRIMMED = "rtrim(rtrim(x::VARCHAR, '0'), '.')"
 AS_JSON = {Family.NUMERIC: "x", Family.FLOAT: FLOAT, Family.INTERVAL: "to_json(interval_text(x))"}
 AS_JSON |= {Family.BYTEA: r"to_json('\x' || lower(hex(x)))", Family.DATE: "to_json(replace(x::VARCHAR, '(BC)', 'BC'))"}
+PRINTED_ALIKE = (Family.INTEGER, Family.TEXT, Family.BOOLEAN, Family.UUID)  # by duckdb's to_json, in an array
 JSON_ELEMENTS = """'[' || CASE WHEN len(x) = 0 THEN ''
-    ELSE array_to_string(list_transform(x, lambda element: coalesce(element::VARCHAR, 'null')), ',') END || ']'"""
+    ELSE array_to_string(list_transform(x, lambda element: y), ',') END || ']'"""
 KEY = "CASE WHEN x IS NULL THEN error('SQLSTATE 22004: a key cannot be null') ELSE to_json(x::VARCHAR)::VARCHAR END"
 
 
@@ -112,20 +114,12 @@ class JsonBuilder:
     def _element_text(self, value: Node, kind: SqlType = UNRESOLVED) -> Node:
         return fill_template("coalesce(x, 'null')", x=self._as_json(value, kind or self._type_of(value)))
 
-    def _is_misprinted(self, kind: SqlType) -> bool:
-        """Whether duckdb's to_json differs from PostgreSQL's for any part of such a value."""
-        parts = [kind.element] if kind.dimensions else [own for _, own in self._fields(kind)]
-        return (
-            kind.is_timestamp or kind.family in (Family.BYTEA, Family.NUMERIC) or any(map(self._is_misprinted, parts))
-        )
-
     def _as_json(self, value: Node, kind: SqlType) -> Node:
         """The text of a value in JSON, or NULL."""
         if kind.dimensions:
-            if self._is_misprinted(kind):
-                raise SqlError("0A000", "an array with numerics, times or bytea cannot become JSON", "use json_agg")
-            if kind.element in (JSON, JSONB):
-                return fill_template(JSON_ELEMENTS, x=value)
+            if kind.element.family not in PRINTED_ALIKE:
+                element = self._element_text(column_ref_node("element") | {BOUND: kind.element})
+                return fill_template(JSON_ELEMENTS, x=value, y=element)
         elif fields := self._fields(kind):
             members = [
                 _concat_node(to_json(string_node(name)), ":", self._element_text(field_of(value, place), own))
