@@ -13,6 +13,7 @@ from decimal import Decimal
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     cast_node,
@@ -115,6 +116,8 @@ def rewrite_call(node: Node, name: str, arguments: list[Node], kinds: list[SqlTy
     if name == "avg":
         sizes = DecimalSize(DIGITS_MAX - one.scale, one.scale), DecimalSize(19, 0, True)
         return _rewrite_division(renamed_call(node, "sum"), renamed_call(node, "count"), *sizes)
+    if name in ("round", "trunc") and not _is_fixed(arguments[1]):
+        return _round_template(name, one.scale)
     if name in ("round", "trunc"):  # the result has the places that were asked for
         places = constant_text(arguments[1]) or arguments[1].get("literal", {}).get("text", "")
         is_longer = places.isdecimal() and one.scale < int(places) <= SCALE_MAX
@@ -129,6 +132,21 @@ def rewrite_call(node: Node, name: str, arguments: list[Node], kinds: list[SqlTy
     if name == "//":
         return _rewrite_division(arguments[0], arguments[1], one, other)
     return (name == "*" and _rewrite_multiplication(arguments[0], arguments[1], one, other)) or node
+
+
+def _is_fixed(places: Node) -> bool:
+    """Whether duckdb takes it as the places of a numeric. A parameter is NULL while its statement is described."""
+    kinds = {part.get("class") or part.get("kind") for part in walk_nodes(places)}
+    return kinds.isdisjoint(("COLUMN_REF", "SUBQUERY", "WINDOW", "NULL_LITERAL"))
+
+
+def _round_template(name: str, scale: int) -> str:
+    """Rounds or truncates x to y places. The result keeps its scale."""
+    exact = f"DECIMAL({DIGITS_MAX}, {scale})"
+    unit = f"('1e' || -y)::{exact}"
+    rest = f"(x::{exact} % {unit})"
+    carry = f" + CASE WHEN abs({rest}) >= {unit} - abs({rest}) THEN sign(x) * {unit} ELSE 0 END" * (name == "round")
+    return f"CASE WHEN y >= {scale} THEN x ELSE x - {rest}{carry} END"
 
 
 def _wide_decimal_call(name: str, left: Node, right: Node, scales: tuple[int, int, int]) -> Node:
