@@ -251,7 +251,6 @@ def test_what_would_have_another_meaning_is_refused(servers: list[str]) -> None:
             "regexp_matches(s, 'y') FROM a",
             "regexp_matches('a', 'a')",
             "to_char(d, 'DDth') FROM a",
-            "to_json(array_agg(t)) FROM a",
         ):
             assert outcome(node, f"SELECT {text}") == "error 0A", text
 
@@ -445,6 +444,10 @@ def test_a_client_that_describes_statements_and_reads_binary_values_gets_the_sam
         found = [await client.fetch("SELECT * FROM a WHERE p <= $1 ORDER BY key", Decimal("0.000000000012"))]
         found.append(await client.fetch("SELECT $1::numeric + n FROM a WHERE n = 7", Decimal("0.5")))
         found.append(await client.fetch("SELECT count(*), sum(i) FROM a WHERE d < $1", datetime.date.max))
+        found.append(await client.fetch("SELECT round(p / 7, $1) FROM a WHERE i = 2", 2))
+        padded = "(VALUES ('a'::char(3)), (NULL)) AS v (c)"
+        found.append(await client.fetch(f"SELECT coalesce(c, $1), lag(c, 1, $1) OVER () FROM {padded}", "b"))
+        found.append(await client.fetch("SELECT coalesce(nullif('::1'::inet, '::1'), $1), $2::inet", "::2", "::3"))
         async with client.transaction():
             await client.execute("DECLARE c CURSOR FOR SELECT n FROM a ORDER BY n")
             found += [await client.fetch(f"FETCH {count} FROM c") for count in (1, 1, "ALL")]

@@ -20,4 +20,10 @@ SELECT ARRAY(SELECT doc FROM readings ORDER BY id), ARRAY(SELECT '10.0.0.1'::ine
 SELECT array_to_string(ARRAY(SELECT share FROM readings ORDER BY id), ',')
 SELECT ARRAY(SELECT price FROM readings ORDER BY id) || 3.75, ARRAY(SELECT id FROM readings ORDER BY id) = '{1,2}', to_json(ARRAY(SELECT note FROM readings ORDER BY id)), ARRAY(SELECT (id, note) FROM readings ORDER BY id)
 SELECT mode() WITHIN GROUP (ORDER BY code), percentile_disc(ARRAY[0.5, 1]) WITHIN GROUP (ORDER BY note), nullif(min(code), 'b') FROM readings
+SELECT wide / lag(wide) OVER (ORDER BY id), wide * lag(wide) OVER (ORDER BY id) FROM (SELECT id, price::numeric(38, 18) AS wide FROM readings WHERE id = 1) AS s
+SELECT to_json(ARRAY(SELECT price FROM readings ORDER BY id)), to_json(array_agg(DISTINCT seen)), to_json(array_agg(wait ORDER BY id)), to_jsonb(array_agg(data ORDER BY id)), to_json(array_agg(doc ORDER BY id)) FROM readings
+SELECT array_to_json(ARRAY(SELECT r FROM (SELECT id, price, ARRAY[seen, NULL] AS times FROM readings ORDER BY id) AS r)), to_json(ARRAY(SELECT ROW(id, note) FROM readings ORDER BY id))
+SELECT to_json(ARRAY[ARRAY[1.5, NULL], ARRAY[2.5, 3.5]]), to_json(ARRAY[ARRAY[1], ARRAY[2]]), to_json('{}'::numeric[]), to_json(NULL::date[]), json_build_object('a', ARRAY[1e15::float8, 'NaN']), to_json(ARRAY[time '10:00'])
+SELECT v, places, round(v, places)::float8, trunc(v, places)::float8 FROM (VALUES (1250.455), (-1250.455), (0.004), (NULL)) AS a (v), (VALUES (-4), (-2), (0), (2), (3), (9), (NULL)) AS b (places) ORDER BY 1, 2
+SELECT round(price / lag(price) OVER (ORDER BY id), (SELECT 1))::float8, round(price, NULL), round(price, 2 - 1) FROM readings ORDER BY id
 DROP TABLE readings

@@ -68,7 +68,7 @@ from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
 from workers.engines.sql.values.parameters import may_need_conversion, parameter_reader, read_parameters
-from workers.engines.sql.values.types import BPCHAR, TEXT, duckdb_cast_type, oid_for_arrow_type
+from workers.engines.sql.values.types import BPCHAR, INET, TEXT, duckdb_cast_type, oid_for_arrow_type
 
 T = TypeVar("T")
 Talk = Generator[Request, Any, T]
@@ -126,7 +126,7 @@ class BoundStatement(Struct):
         """Refuses rows whose columns are not those that the client expects. Raises SqlError."""
         told, schema = self.statement.schema, result.schema
         if told is not None and told is not schema:
-            if _column_type_oids(schema) != _column_type_oids(told):
+            if _wire_types(schema) != _wire_types(told):
                 error = SqlError("0A000", "cached plan must not change result type", "prepare the statement again")
                 raise error.with_fields(routine="RevalidateCachedQuery")  # drivers then prepare it again by themselves
             self.statement.schema = schema  # a plan's next result has the same object
@@ -829,6 +829,11 @@ def _column_type_oids(schema: pa.Schema) -> list[int]:
     return [*map(oid_for_arrow_type, schema.types)]
 
 
+def _wire_types(schema: pa.Schema) -> list[int]:
+    """bpchar counts as text, whose formats it has: char(n) mixed with a parameter is described as text."""
+    return [TEXT.oid if oid == BPCHAR.oid else oid for oid in _column_type_oids(schema)]
+
+
 def _binary_format_flags(formats: Sequence[int], count: int) -> list[bool]:
     """Returns whether each column is binary. A single format applies to all columns, and the default is text."""
     if len(formats) <= 1:
@@ -857,7 +862,7 @@ def _cast_parameters(statement: Statement, value: str) -> str:
         oid = statement.oids[number - 1] if 0 < number <= len(statement.oids) else 0
         kind, said = duckdb_cast_type(oid), value.format(number)
         if value == "NULL":
-            kind = kind or TEXT.duck
+            kind = kind or (INET.name if oid == INET.oid else TEXT.duck)
         return f"CAST({said} AS {kind})" if kind else said
 
     changes = statement.oids if value == "NULL" else any(map(duckdb_cast_type, statement.oids))
