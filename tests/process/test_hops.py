@@ -5,6 +5,7 @@ import re
 import shutil
 import signal
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -35,10 +36,18 @@ def trace_system_calls(node: Node, link: Connection, times: int, *command: str |
     return "\n".join(line for line in trace.read_text().splitlines() if "resumed>" not in line)
 
 
+def has_turns_in_c(node: Node, link: Connection, key: str | bytes) -> bool:
+    """Python runs a worker's turns until its new log is durable, which is after the node is ready. Each of them passes
+    through libuv."""
+    return "epoll_pwait" not in trace_system_calls(node, link, 5, "GET", key)
+
+
 def test_a_get_takes_three_system_calls_and_a_hop_four_more(tmp_path: Path) -> None:
     with new_node(tmp_path, 2).start() as node, shared_connection(node, 0, 90) as link:
         for worker, most in ((0, 3), (1, 7)):
-            calls = trace_system_calls(node, link, 500, "GET", key_of_worker(node, worker))
+            key = key_of_worker(node, worker)
+            wait_for(partial(has_turns_in_c, node, link, key), "turns in C")
+            calls = trace_system_calls(node, link, 500, "GET", key)
             counts = sorted(between.count("\n") for between in calls.split('"$-1')[1:-1])
             assert 3 <= counts[len(counts) // 4] <= most, calls[-2000:]  # periodic work adds to some
 
