@@ -38,7 +38,7 @@ TEXTS = {
 
 
 def cell(text, binary):
-    table = duckdb.connect().sql(f"SELECT {text} AS v").to_arrow_table()
+    table = duckdb.connect().execute("SET TimeZone = 'UTC'").sql(f"SELECT {text} AS v").to_arrow_table()
     return rows.encode_column(table["v"].chunk(0), binary)[0].as_py(), types.oid_for_arrow_type(table["v"].type)
 
 
