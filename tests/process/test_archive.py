@@ -198,6 +198,25 @@ def test_a_lost_range_is_reported_and_begins_again_and_a_failing_one_is_not_stop
         verb("archive", "stop", "--force", *here)
 
 
+@pytest.mark.parametrize("loss", ["a range", "a range, before a gap", "any part of a range"])
+def test_what_is_lost_while_the_archive_is_not_written_is_reported(tmp_path, loss):
+    folder, rng = tmp_path / "archive", random.Random(run_seed())
+    with Node(tmp_path) as node:
+        verb("archive", "start", f"file://{folder}", "--data-dir", node.start().data_dir)
+        node.client().set("kept", 1)
+        await_archived(node)
+        node.stop()
+        (history,) = folder.glob("*-*")
+        parts = sorted(path for path in history.rglob("*") if "#" not in path.name)  # "#" marks an unfinished upload
+        lost_path = rng.choice(parts) if loss == "any part of a range" else history
+        lost_path.rename(tmp_path / "gone")
+        if loss == "a range, before a gap":
+            node.workers = 2  # its logs begin anew
+        node.start()
+        await_archived(node)
+        assert history.name in archive_status(node).damage, lost_path
+
+
 def mirror_process(node):
     (pid,) = live.children(node.pids()["control"])
     return pid

@@ -89,17 +89,22 @@ class Archiver:
     async def run(self) -> None:
         self._shelf = await asyncio.to_thread(ClaimedStorage, self._archive.url)
         resumes = self._archive.of_history == self._node.history
+        is_damage_noted = False
         while True:
             try:
                 await self._require_own_archive()
                 mark = await asyncio.to_thread(self._resume) if resumes else None
+                if mark is None and self._archive.history and not is_damage_noted:
+                    await asyncio.to_thread(self._check_newest_history_exists)
                 async with ReplicationStream(LocalClusterClient(self._source), self._node.history) as self._stream:
                     await self._archive_stream(self._stream, mark)
             except (LogGap, LogsDiverged) as error:
                 log.warning("the archive has a gap, and takes a new base", why=error)
+                is_damage_noted = False
             except ArchiveDamaged as error:
                 self._forget_history()
                 await self._note_damage(str(error))
+                is_damage_noted = True
             resumes = False
 
     async def _update_archive_state(self, change: Callable[[ArchiveSettings], ArchiveSettings]) -> None:
@@ -201,6 +206,13 @@ class Archiver:
             await self._require_own_archive()
             await asyncio.to_thread(integrity.check_newest_objects, self._shelf, history)
             self._check_s = began_s + max(CHECK_S, (time.monotonic() - began_s) / CHECK_SHARE)
+
+    def _check_newest_history_exists(self) -> None:
+        """Raises ArchiveDamaged if the newest history that had a base has none left. This runs before a new history
+        begins, because its first base replaces the pointer that shows the loss."""
+        histories = [history for history in self._shelf.histories() if history.bases or history.damage]
+        if histories and not histories[-1].bases:
+            raise ArchiveDamaged(histories[-1].damage[0])
 
     async def _note_damage(self, why: str) -> None:
         log.error("the archive is damaged; earlier moments may be lost", why=why)
