@@ -9,7 +9,7 @@ passed in.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TypeVar, cast
 
 import msgspec
@@ -100,20 +100,31 @@ class ReplicatedMetadata:
         if not self._send(documents.CHECK, request, encode(order)):
             self._checking.pop(request)(NOT_RUNNING)
 
+    def handle_reports(self, reports: Iterable[bytes]) -> None:
+        """Adopts the newest version of each document in worker 0's DOCUMENT messages. Older versions are skipped,
+        because each would cost a write to the catalog, and a slow disk would never catch up."""
+        newest_reports: dict[int, MetadataDocument] = {}
+        for report in reports:
+            document = msgspec.msgpack.decode(report, type=MetadataDocument)
+            if document.version >= newest_reports.get(document.number, document).version:
+                newest_reports[document.number] = document
+        for document in newest_reports.values():
+            self._adopt(document)
+
+    def _adopt(self, document: MetadataDocument) -> None:
+        newest = self._newest.get(document.number, 0)
+        if document.version < newest:
+            return
+        if document.version > newest:
+            self._newest[document.number] = document.version
+            self._keep(self._newest)
+        self._held[document.number] = document
+        if changed := self._watching.get(document.number):
+            changed()
+
     def handle_message(self, kind: int, request: int, data: bytes) -> bool:
-        """Handles a message from worker 0. Returns False if this class does not handle its type."""
-        if kind == documents.DOCUMENT:
-            told = msgspec.msgpack.decode(data, type=MetadataDocument)
-            newest = self._newest.get(told.number, 0)
-            if told.version < newest:
-                return True
-            if told.version > newest:
-                self._newest[told.number] = told.version
-                self._keep(self._newest)
-            self._held[told.number] = told
-            if changed := self._watching.get(told.number):
-                changed()
-        elif kind == documents.REPLACED:
+        """Handles a reply from worker 0. Returns False if this class does not handle its type."""
+        if kind == documents.REPLACED:
             self._complete_replacement(request, msgspec.msgpack.decode(data, type=ReplaceDocumentReply))
         elif kind == documents.PLACES:
             if found := self._finding.pop(request, None):

@@ -5,13 +5,14 @@ In a cluster the users are a shared document. A change is written there before i
 changes are adopted as they arrive. After a start, before there is a leader, the users in the catalog apply. Users from
 the configuration take effect here immediately, and are added to the document as soon as possible.
 
-Invariant: a worker's start and death are noticed in order with its messages, and turn() always ends with the wake-up
-eventfd armed. Messages for a full ring wait in the ring set's overflow buffer instead of being dropped. The supervisor
-replaces a worker that reads nothing for so long that this fills up.
+Invariant: a worker's start and death are noticed in order with its messages, and a turn ends with the wake-up eventfd
+armed or signalled. Messages for a full ring wait in the ring set's overflow buffer instead of being dropped. The
+supervisor replaces a worker that reads nothing for so long that this fills up.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
@@ -78,20 +79,22 @@ class UserSync:
         self.process_worker_messages()
 
     def process_worker_messages(self) -> None:
-        """Handles all pending events and messages from workers. Call it whenever control's eventfd may have fired."""
+        """Handles pending events and a batch of messages from workers. Call it whenever control's eventfd may have
+        fired. If more is waiting, it signals the eventfd and returns, so that heartbeats and HTTP get their turn."""
         self._rings.wake(True)
-        while True:
-            while event := self._rings.event():
-                if was_reaped := event.generation != event.generation_before:
-                    self.on_reaped(event.peer, event.generation - 1)
-                self._on_worker_state(event.peer, event.state, was_reaped)
-            arrived = list(islice(iter(self._rings.next, None), MESSAGES_PER_TURN))
-            # `ACL LOG` goes last, because an earlier refusal may have come through another worker's ring.
-            for message in sorted(arrived, key=lambda one: one.type == messages.READ_LOG):
+        while event := self._rings.event():
+            if was_reaped := event.generation != event.generation_before:
+                self.on_reaped(event.peer, event.generation - 1)
+            self._on_worker_state(event.peer, event.state, was_reaped)
+        arrived = list(islice(iter(self._rings.next, None), MESSAGES_PER_TURN))
+        self.documents.handle_reports(message.data for message in arrived if message.type == documents.DOCUMENT)
+        # `ACL LOG` goes last, because an earlier refusal may have come through another worker's ring.
+        for message in sorted(arrived, key=lambda one: one.type == messages.READ_LOG):
+            if message.type != documents.DOCUMENT:
                 self._handle_message(message)
-            self._rings.publish()
-            if self._rings.sleep():
-                return
+        self._rings.publish()
+        if not self._rings.sleep():
+            os.eventfd_write(self.bell, 1)
 
     def _on_worker_state(self, worker: int, state: int, another: bool) -> None:
         """Handles a change in a worker's state. another: the worker has a new process generation. Its predecessor

@@ -19,14 +19,14 @@ def test_a_replica_that_has_just_started_takes_no_document_back() -> None:
     """It tells of its last checkpoint first: a node let a removed one in again, and shut out the newest."""
     kept: dict[int, int] = {}
     first = ReplicatedMetadata(CLUSTER, lambda *_: True, {}, kept.update)
-    assert first.handle_message(documents.DOCUMENT, 0, told(7, b"new"))
+    first.handle_reports([told(7, b"new")])
     assert kept == {documents.USERS: 7}
     changes: list[int] = []
     second = ReplicatedMetadata(CLUSTER, lambda *_: True, dict(kept), kept.update)
     second.watch(documents.USERS, lambda: changes.append(1))
     for version, name in ((0, b""), (5, b"old"), (6, b"older")):
-        assert second.handle_message(documents.DOCUMENT, 0, told(version, name))
+        second.handle_reports([told(version, name)])
     assert not second.known(documents.USERS) and not changes
-    second.handle_message(documents.DOCUMENT, 0, told(7, b"new"))
+    second.handle_reports([told(7, b"new")])
     found = second.read(documents.USERS, UsersDocument)
     assert found is not None and found.users.keys() == {b"new"} and changes

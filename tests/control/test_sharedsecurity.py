@@ -57,9 +57,7 @@ def test_a_generation_names_one_state_of_a_node() -> None:
 
     def tell(version: int, state: SecurityState) -> None:
         data = documents.encode_with_cluster_id("c", SecurityDocument(encode_state(state)))
-        shared.handle_message(
-            documents.DOCUMENT, 0, msgspec.msgpack.encode(MetadataDocument(documents.SECURITY, version, data))
-        )
+        shared.handle_reports([msgspec.msgpack.encode(MetadataDocument(documents.SECURITY, version, data))])
 
     shared = ReplicatedMetadata("c", lambda *_: True, {}, lambda _: None)
     store: Any = Store(known("a"))
