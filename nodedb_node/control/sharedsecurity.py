@@ -9,6 +9,7 @@ except for the catalog and the document passed in.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -78,7 +79,8 @@ class SharedSecurity:
         self._agreed = theirs
         if fresh:
             self._asking = True
-            self._documents.replace(documents.SECURITY, SecurityDocument(encode_state(after)), self._on_replaced)
+            rows = encode_state(after)
+            self._documents.replace(documents.SECURITY, SecurityDocument(rows), partial(self._on_replaced, rows))
 
     def _store_if_unchanged(self, expected: int, after: SecurityState) -> bool:
         """Stores `after` if the catalog still has generation `expected`. Returns False if synchronize() must retry."""
@@ -91,9 +93,13 @@ class SharedSecurity:
     def read(self) -> SecurityState:
         return self._store.read()
 
-    def _on_replaced(self, how: ReplaceDocumentReply) -> None:
+    def _on_replaced(self, rows: Rows, how: ReplaceDocumentReply) -> None:
         """Ends a write of the replicated copy. If it lost a race or found no leader, the next synchronize() retries."""
         self._asking = False
+        if how.done:
+            # Another node may replace these rows before the next merge. With an older base they would then count as a
+            # local change again, and two nodes could undo each other's writes without end.
+            self._agreed = rows
 
 
 def _rows_without_generation_counter(of: Rows) -> Rows:

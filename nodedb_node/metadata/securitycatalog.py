@@ -164,7 +164,7 @@ def _three_way_merge_value(before: Any, ours: Any, theirs: Any) -> Any:
         case dict():
             old = before or {}
             kept = {key for key in ours.keys() | theirs.keys() if key not in old or (key in ours and key in theirs)}
-            return {key: ours.get(key, theirs.get(key)) for key in kept}
+            return {key: _three_way_merge_value(old.get(key), ours.get(key), theirs.get(key)) for key in kept}
         case tuple():
             old = before or ()
             return tuple(
