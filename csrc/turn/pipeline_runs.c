@@ -74,11 +74,15 @@ static enum start start_slot(nd_engine *e, conn *c, slot_queue *q)
     if (operation_refuse_if_abandoned(e, c, o))
         return START_REFUSED;
     const uint32_t n = o->slot_next ? choose_run(e, c, q, &writes) : 1;
-    if (q->run_max < OPERATIONS_MAX)
-        q->run_max = 2 * q->run_max < OPERATIONS_MAX ? 2 * q->run_max : OPERATIONS_MAX;
-    if (n > 1)
-        return send_run(e, c, q, n, writes);
-    return pipeline_send(e, c, o, &(outgoing){.queue = q, .traits = o->traits & TRAIT_WRITES});
+    const uint16_t run_max = q->run_max;
+    /* The limit grows before the request is sent, because its reply may come at once and lower it or free the queue. */
+    q->run_max = 2 * run_max < OPERATIONS_MAX ? 2 * run_max : OPERATIONS_MAX;
+    const enum start result = n > 1
+                                  ? send_run(e, c, q, n, writes)
+                                  : pipeline_send(e, c, o, &(outgoing){.queue = q, .traits = o->traits & TRAIT_WRITES});
+    if (result == START_WAITS) /* or the next attempt would again be too long for the leader, without end */
+        q->run_max = run_max;
+    return result;
 }
 
 /* The connection's oldest command goes first, because it may be the only one for which there is room. */

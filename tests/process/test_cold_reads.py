@@ -11,6 +11,7 @@ from nodedb_node.client import command
 from tests.process.cluster import three_nodes
 from tests.process.metrics import total, values
 from tests.process.node import Node, retried, wait_for
+from tests.seeds import rounds
 from tools.bench.scrape import scrape
 from tools.support.wire import Connection
 
@@ -164,6 +165,18 @@ def test_a_pipeline_that_progresses_outlasts_the_deadline(tmp_path):
         with one.client(socket_timeout=120) as client:
             tag = "b" if client.client_id() >> 40 else "a"  # not the client's worker
             assert piped(client, [("INCR", f"{{{tag}}}{i}") for i in range(2000)]) == [*range(1, 2001)]
+
+
+def test_pipelines_of_one_slot_finish_although_their_rows_exceed_memory(tmp_path):
+    """The leader asks for shorter runs, because the replies are large, and each shorter one waits for the disk again."""
+    settings = SLOW | {"store.memory_bytes_max": 1 << 20}
+    with Node(tmp_path, settings) as node, node.start().client(retry=None) as client:
+        for rng in rounds(3):
+            stored = {f"{{t}}{number}": rng.randbytes(rng.randint(4000, 12_000)) for number in range(1500)}
+            piped(client, [("SET", key, value) for key, value in stored.items()])
+            wait_for(lambda: node.metric("store_dirty_bytes") < 1 << 17, "checkpoints", 120)
+            commands = [rng.choice((("GETDEL", key), ("GETSET", key, ""))) for key in stored]
+            assert piped(client, commands) == list(stored.values())
 
 
 def test_scan(client):
