@@ -168,7 +168,7 @@ def test_a_pipeline_that_progresses_outlasts_the_deadline(tmp_path):
 
 
 def test_pipelines_of_one_slot_finish_although_their_rows_exceed_memory(tmp_path):
-    """The leader asks for shorter runs, because the replies are large, and each shorter one waits for the disk again."""
+    """The replies are large, so the leader asks for shorter runs, and each of those waits for the disk again."""
     settings = SLOW | {"store.memory_bytes_max": 1 << 20}
     with Node(tmp_path, settings) as node, node.start().client(retry=None) as client:
         for rng in rounds(3):
