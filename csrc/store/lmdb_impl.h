@@ -115,6 +115,7 @@ static inline int errno_from_lmdb(int rc)
     case MDB_BAD_DBI:
     case ND_MDB_FAULT:
         return ND_LMDB_BAD_TREE;
+    case MDB_PAGE_FULL: /* a page's sizes did not add up while its nodes were being moved */
     case ND_MDB_WRITE_FAULT:
         return ND_LMDB_BAD_WRITE;
     default:

@@ -98,7 +98,7 @@ int nd_lmdb_expiry_delete_batch(nd_lmdb *io, nd_wtx *w, uint32_t slice, nd_quota
         int rc = nd_expiry_walk_open(&walk, io, w->txn, slice, first);
         const bool found = rc == 0 && walk.more;
         if (found)
-            rc = errno_from_lmdb(mdb_cursor_del(walk.cursor, 0));
+            rc = errno_from_lmdb(nd_mdb_cursor_del(walk.cursor));
         nd_expiry_walk_close(&walk);
         if (rc < 0 || !found)
             return rc;

@@ -16,7 +16,6 @@
 #define LOOP_READAHEAD_BYTES_MIN \
     32768 /* the loop thread mostly reads cached rows, for which the system call is wasted */
 #define PAGE_HEADER_BYTES 16
-#define NODE_BYTES 10    /* LMDB's overhead for each row in a page */
 #define TYPE_PLAIN_MAX 2 /* strings and answers of ONCE */
 #define TYPE_PAGES_MAX 6 /* collections */
 #define TYPE_OWNED_MAX 10
@@ -373,18 +372,6 @@ int nd_lmdb_row_stage(nd_lmdb *io, nd_wtx *w, uint32_t stage, const nd_disk_row 
     return row_store(io, w, stage, row, false, &(int64_t){0});
 }
 
-/* Verifies more rows than a page holds on one side of the cursor, and moves it back to `key`. */
-static int verify_neighbour_rows(const nd_lmdb *io, MDB_cursor *c, MDB_cursor_op op, const row_key *key)
-{
-    nd_found at;
-    nd_disk_row row;
-    int rc = 1;
-    for (size_t bytes = 0; bytes <= io->page_bytes && (rc = nd_lmdb_move_cursor(io, c, op, 0, &at, &row)) == 1;)
-        bytes += NODE_BYTES + at.k.mv_size + (at.v.mv_size < io->page_bytes / 4 ? at.v.mv_size : 0);
-    at.k = (MDB_val){key->len, (void *)key->bytes};
-    return rc >= 0 && nd_lmdb_move_cursor(io, c, MDB_SET_KEY, 0, &at, &row) == 1 ? 0 : ND_LMDB_BAD_TREE;
-}
-
 int nd_lmdb_row_del(nd_lmdb *io, nd_wtx *w, uint32_t slice, uint64_t hash, const nd_arg *key)
 {
     const nd_disk_row gone = {.hash = hash, .key = *key};
@@ -394,10 +381,6 @@ int nd_lmdb_row_del(nd_lmdb *io, nd_wtx *w, uint32_t slice, uint64_t hash, const
     int rc = row_seek(io, w->rows, slice, &gone, &rk, &at, &old);
     if (rc <= 0)
         return rc;
-    /* LMDB may merge the page with one beside it, and would crash on a damaged one. */
-    if (nd_is_quarantined(io, ND_MARK_FILE) && (verify_neighbour_rows(io, w->rows, MDB_PREV, &rk) < 0 ||
-                                                verify_neighbour_rows(io, w->rows, MDB_NEXT, &rk) < 0))
-        return ND_LMDB_BAD_TREE;
     rc = errno_from_lmdb(nd_mdb_cursor_del(w->rows));
     return rc < 0 ? rc : nd_lmdb_expiry_move(io, w, slice, &gone, old.expire_ms);
 }

@@ -1,4 +1,4 @@
-/* readahead.c: see readahead.h. The structures are those of LMDB 0.9's file format on 64-bit hosts. */
+/* readahead.c: see readahead.h. */
 #define _GNU_SOURCE
 #include "store/readahead.h"
 
@@ -10,27 +10,13 @@
 #include <unistd.h>
 
 #include "store/lmdb_impl.h"
+#include "store/lmdb_pages.h"
 
-#define MAIN_TABLE 1 /* LMDB's table of tables */
-#define PAGE_BRANCH 1
-#define PAGE_LEAF 2
-#define NODE_OVERFLOW 1 /* the value has pages of its own, and the node holds the first one's number */
-#define DEPTH_MAX 32
+#define MAIN_TABLE 1          /* LMDB's table of tables */
 #define REQUEST_BYTES 131072u /* the kernel reads no more than its readahead window for one call */
 #define WINDOW_RUNS 16        /* runs of adjacent pages in flight; the log's appends may wait behind them */
 #define WINDOW_BYTES (1u << 20)
 #define VISITS_MAX 4096 /* damaged branches may form a cycle */
-
-typedef struct page_head { /* the offsets of the page's nodes follow */
-    uint64_t number;
-    uint16_t unused, flags, offsets_end, nodes_begin;
-} page_head;
-
-typedef struct node_head { /* the key follows, and in a leaf then the value */
-    uint32_t size;         /* of the value; in a branch, the low bits of the child's number */
-    uint16_t flags;        /* in a branch, the high bits of the child's number */
-    uint16_t key_bytes;
-} node_head;
 
 typedef struct table_record {
     uint32_t unused;
@@ -38,7 +24,7 @@ typedef struct table_record {
     uint64_t branch_pages, leaf_pages, overflow_pages, rows, root;
 } table_record;
 
-_Static_assert(sizeof(page_head) == 16 && sizeof(node_head) == 8 && sizeof(table_record) == 48, "LMDB's layout");
+_Static_assert(sizeof(table_record) == 48, "LMDB's layout");
 
 bool nd_thread_has_read_disk(long *reads)
 {
@@ -81,7 +67,7 @@ static int read_view(void *arg)
     memcpy(&table, value.mv_data, sizeof table);
     const uintptr_t page = ((uintptr_t)value.mv_data | (ND_SMALL_PAGE_BYTES - 1)) + 1 - stat.ms_psize;
     const uint64_t number = ((const page_head *)page)->number, mapped = info.me_mapsize / stat.ms_psize;
-    if (number > info.me_last_pgno || table.depth == 0 || table.depth > DEPTH_MAX)
+    if (number > info.me_last_pgno || table.depth == 0 || table.depth > TREE_DEPTH_MAX)
         return -1;
     c->view = (nd_table_view){.map = (const uint8_t *)(page - number * stat.ms_psize),
                               .root = table.root,
@@ -100,42 +86,11 @@ nd_table_view nd_table_view_of(MDB_txn *txn, const char *table)
     return nd_call_trapping_faults(read_view, &c) == 0 ? c.view : (nd_table_view){0};
 }
 
-/* ---- pages; no offset is followed beyond its page ---- */
-
-typedef struct node {
-    node_head head;
-    MDB_val key;
-    uint64_t page; /* the child of a branch's node, or the first page of a large value; 0 = none */
-} node;
+/* ---- pages ---- */
 
 static const page_head *page_at(const nd_table_view *v, uint64_t number)
 {
     return (const page_head *)(v->map + number * v->page_bytes);
-}
-
-/* Returns the number of the page's nodes, or 0 if it is not of this kind. */
-static uint32_t node_count(const nd_table_view *v, const page_head *page, uint16_t kind)
-{
-    const bool fits = (page->flags & kind) && page->offsets_end >= sizeof *page && page->offsets_end <= v->page_bytes;
-    return fits ? (page->offsets_end - sizeof *page) / 2 : 0;
-}
-
-static node node_at(const nd_table_view *v, const page_head *page, uint32_t index)
-{
-    const uint8_t *bytes = (const uint8_t *)page;
-    const uint32_t at = ((const uint16_t *)(page + 1))[index], key_at = at + sizeof(node_head);
-    node n = {.key = {0, (void *)bytes}};
-    if (key_at <= v->page_bytes)
-        memcpy(&n.head, bytes + at, sizeof n.head);
-    const uint32_t key_end = key_at + n.head.key_bytes;
-    if (key_end > v->page_bytes)
-        return n;
-    n.key = (MDB_val){n.head.key_bytes, (void *)(bytes + key_at)};
-    if (page->flags & PAGE_BRANCH)
-        n.page = (uint64_t)n.head.flags << 32 | n.head.size;
-    else if ((n.head.flags & NODE_OVERFLOW) && key_end + sizeof n.page <= v->page_bytes)
-        memcpy(&n.page, bytes + key_end, sizeof n.page);
-    return n;
 }
 
 /* Returns the last node whose key is not after `key`, or the first. */
@@ -144,7 +99,7 @@ static uint32_t find_node(const nd_table_view *v, const page_head *page, uint32_
     uint32_t low = 0;
     for (uint32_t high = count; high - low > 1;) {
         const uint32_t middle = (low + high) / 2;
-        const node n = node_at(v, page, middle);
+        const page_node n = page_node_at(page, v->page_bytes, middle);
         *(key_order(&n.key, key) <= 0 ? &low : &high) = middle;
     }
     return low;
@@ -190,10 +145,10 @@ static int request_path(void *arg)
             nd_request_file_bytes(v->fd, number * v->page_bytes, v->page_bytes);
         *requested = number;
         const page_head *page = page_at(v, number);
-        const uint32_t count = level < v->depth ? node_count(v, page, PAGE_BRANCH) : 0;
+        const uint32_t count = level < v->depth ? page_node_count(page, v->page_bytes, PAGE_BRANCH) : 0;
         if (count == 0)
             break;
-        number = node_at(v, page, find_node(v, page, count, s->key)).page;
+        number = page_node_at(page, v->page_bytes, find_node(v, page, count, s->key)).page;
     }
     return 0;
 }
@@ -256,7 +211,7 @@ static uint64_t overflow_bytes(const nd_table_view *v, uint64_t value_bytes)
     return (sizeof(page_head) + value_bytes + v->page_bytes - 1) / v->page_bytes * v->page_bytes;
 }
 
-static void visit_row(range *r, const node *n)
+static void visit_row(range *r, const page_node *n)
 {
     r->rows++;
     r->bytes += r->rows > 1 ? n->head.size + n->head.key_bytes : 0; /* a walk may resume after its first row */
@@ -278,9 +233,9 @@ static void visit_page(range *r, uint64_t number, uint32_t level, const MDB_val 
         return;
     }
     const page_head *page = page_at(v, number);
-    const uint32_t count = node_count(v, page, is_leaf ? PAGE_LEAF : PAGE_BRANCH);
+    const uint32_t count = page_node_count(page, v->page_bytes, is_leaf ? PAGE_LEAF : PAGE_BRANCH);
     for (uint32_t i = from ? find_node(v, page, count, from) : 0; i < count && !is_range_full(r); i++, from = NULL) {
-        const node n = node_at(v, page, i);
+        const page_node n = page_node_at(page, v->page_bytes, i);
         if (is_leaf)
             visit_row(r, &n);
         else

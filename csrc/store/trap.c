@@ -6,6 +6,7 @@
 #include <signal.h>
 
 #include "base/crc32c.h"
+#include "store/write_check.h"
 
 enum { ASSERTED = 1, SIGNALLED };
 
@@ -69,7 +70,7 @@ int nd_call_trapping_faults(int (*fn)(void *), void *arg)
 
 /* ---- LMDB's functions ---- */
 
-typedef enum operation { CURSOR_OPEN, CURSOR_GET, GET, CURSOR_PUT, CURSOR_DEL, PUT, DEL, COMMIT } operation;
+typedef enum operation { CURSOR_OPEN, CURSOR_GET, GET, CURSOR_PUT, CURSOR_DEL, COMMIT } operation;
 
 typedef struct call {
     operation op;
@@ -94,10 +95,6 @@ static int call_lmdb(void *arg)
         return mdb_cursor_put(c->cursor, c->k, c->v, c->flags);
     case CURSOR_DEL:
         return mdb_cursor_del(c->cursor, 0);
-    case PUT:
-        return mdb_put(c->txn, c->dbi, c->k, c->v, c->flags);
-    case DEL:
-        return mdb_del(c->txn, c->dbi, c->k, NULL);
     default: {
         const int rc = mdb_txn_commit(c->txn);
         c->txn = NULL;
@@ -135,25 +132,39 @@ int nd_mdb_get(MDB_txn *txn, MDB_dbi dbi, MDB_val *k, MDB_val *v)
 int nd_mdb_cursor_put(MDB_cursor *c, MDB_val *k, MDB_val *v, unsigned flags)
 {
     call put = {.op = CURSOR_PUT, .cursor = c, .k = k, .v = v, .flags = flags};
-    return call_trapped_write(&put);
+    const int rc = nd_check_put(c, k);
+    return rc != 0 ? rc : call_trapped_write(&put);
 }
 
 int nd_mdb_cursor_del(MDB_cursor *c)
 {
     call del = {.op = CURSOR_DEL, .cursor = c};
-    return call_trapped_write(&del);
+    const int rc = nd_check_deletion(c);
+    return rc != 0 ? rc : call_trapped_write(&del);
 }
 
 int nd_mdb_put(MDB_txn *txn, MDB_dbi dbi, MDB_val *k, MDB_val *v, unsigned flags)
 {
-    call put = {.op = PUT, .txn = txn, .dbi = dbi, .k = k, .v = v, .flags = flags};
-    return call_trapped_write(&put);
+    MDB_cursor *c;
+    int rc = nd_mdb_cursor_open(txn, dbi, &c);
+    if (rc != 0)
+        return rc;
+    rc = nd_mdb_cursor_put(c, k, v, flags);
+    mdb_cursor_close(c);
+    return rc;
 }
 
 int nd_mdb_del(MDB_txn *txn, MDB_dbi dbi, MDB_val *k)
 {
-    call del = {.op = DEL, .txn = txn, .dbi = dbi, .k = k};
-    return call_trapped_write(&del);
+    MDB_cursor *c;
+    int rc = nd_mdb_cursor_open(txn, dbi, &c);
+    if (rc != 0)
+        return rc;
+    rc = nd_mdb_cursor_get(c, k, NULL, MDB_SET);
+    if (rc == 0)
+        rc = nd_mdb_cursor_del(c);
+    mdb_cursor_close(c);
+    return rc;
 }
 
 int nd_mdb_commit(MDB_txn *txn)

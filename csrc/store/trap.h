@@ -19,7 +19,8 @@ void nd_trap_install(MDB_env *env);
 /* Returns what fn returns, MDB_CORRUPTED after a failed assertion, or ND_MDB_FAULT. fn must not hold a lock while it reads the map. */
 int nd_call_trapping_faults(int (*fn)(void *), void *arg);
 
-/* Wrappers that call LMDB inside nd_call_trapping_faults. The bytes that they return may still be unreadable. */
+/* Wrappers that call LMDB inside nd_call_trapping_faults. The bytes that they return may still be unreadable.
+ * Writes first verify the pages that they will change (write_check.h). */
 int nd_mdb_cursor_open(MDB_txn *txn, MDB_dbi dbi, MDB_cursor **out);
 int nd_mdb_cursor_get(MDB_cursor *c, MDB_val *k, MDB_val *v, MDB_cursor_op op);
 int nd_mdb_cursor_put(MDB_cursor *c, MDB_val *k, MDB_val *v, unsigned flags);

@@ -17,7 +17,7 @@ from tests.process.test_check import check, named, verb
 from tests.process.test_check import flip as flip_value
 from tests.seeds import run_seed
 from tests.storage.rows import BOTH_PAGE_SIZES
-from tools.support.damage import flip, keys_by_page, overwrite, store_directories, zero_page
+from tools.support.damage import DIRTY_FLAG, flip, keys_by_page, overwrite, store_directories, zero_page
 from workers.shard.rebuild import rebuild_store
 
 pytestmark = pytest.mark.process
@@ -131,8 +131,8 @@ def test_a_node_keeps_starting_after_writes_to_a_zeroed_page(original: Path, tmp
         assert len(gone) == lost and gone.keys() <= failing and not any(gone.values())
 
 
-def test_a_node_starts_although_its_first_checkpoint_crashes_lmdb(original: Path, tmp_path: Path) -> None:
-    """LMDB merges a page that has become almost empty with the one before it, which nothing has read."""
+def test_a_node_starts_although_its_first_checkpoint_meets_a_zeroed_page(original: Path, tmp_path: Path) -> None:
+    """LMDB would merge a page that has become almost empty with the one before it, which nothing has read."""
     with copy_of(original, tmp_path).start() as node:
         node.wait_log("msg=checkpoint ")
         (store,) = store_directories(node.data_dir)
@@ -140,6 +140,21 @@ def test_a_node_starts_although_its_first_checkpoint_crashes_lmdb(original: Path
         assert all(node.client().delete(key) for key in keys[1:])
         node.kill()
         overwrite(store / "data.mdb", before, bytes(4096))
+        node.start().wait_log("msg=checkpoint ")
+        node.wait_log("vShards are damaged on disk")
+        assert not node.find_log("child died") and node.client().lrange("list", 0, -1) == ELEMENTS
+
+
+def test_a_node_starts_although_its_first_checkpoint_crashes_lmdb(original: Path, tmp_path: Path) -> None:
+    """LMDB changes a page with the dirty flag in place, in its read-only map."""
+    with copy_of(original, tmp_path).start() as node:
+        node.wait_log("msg=checkpoint ")
+        (store,) = store_directories(node.data_dir)
+        page, keys = list(keys_by_page(store).items())[3]
+        assert node.client().delete(keys[1])
+        node.kill()
+        offset, bit = DIRTY_FLAG
+        flip(store / "data.mdb", page + offset, bit)
         node.start().wait_log("msg=checkpoint ")
         assert node.find_log(f"code={EXIT_TO_HEAL}") and node.client().lrange("list", 0, -1) == ELEMENTS
 

@@ -97,7 +97,7 @@ def test_zeroed_pages_that_a_node_meets_before_it_is_ready(cluster):
 
 
 def test_deletions_beside_a_zeroed_page_while_a_node_catches_up(cluster):
-    """LMDB crashes when it merges a page with the zeroed one before it."""
+    """LMDB would overwrite the heap if it merged a page with the zeroed one before it."""
     wait_for(lambda: checkpoint_all(cluster), "every key to be stored", 120)
     cluster.signal(2, signal.SIGKILL)
     (before, _), (_, keys) = list(damage.keys_by_page(store_of(cluster, 2)).items())[10:12]

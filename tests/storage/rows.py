@@ -14,7 +14,7 @@ from nodedb_node.native import wal
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.store import GroupCut, Store, StoreConfig, supports_large_pages
-from workers.commands.table import build_cmdtab
+from workers.commands.table import BY_NAME, build_cmdtab
 
 GROUPS = 256  # four vShards each
 BOTH_PAGE_SIZES = [
@@ -22,7 +22,6 @@ BOTH_PAGE_SIZES = [
     pytest.param(32768, marks=pytest.mark.skipif(not supports_large_pages(), reason="needs LMDB 0.9.30")),
 ]
 PAGE_BYTES = int(os.environ.get("STORE_PAGE_BYTES", "0"))  # of new stores; 0 leaves it to LMDB
-SET = 1  # id of the command
 
 
 def vshards_of(group: int) -> list[int]:
@@ -50,13 +49,17 @@ def open_store(path: Path, groups: list[int], txn_bytes_max: int = 1 << 20, paus
     return store
 
 
-def set_entry(pairs: list[tuple[bytes, bytes]]) -> bytes:
-    """The payload of an entry of SET commands (byte table: csrc/groups/log/batch.c)."""
-    parts = [struct.pack("<HHIQQ", 1, 0, len(pairs), 1 << 40, 7)]
-    for key, value in pairs:
-        parts.append(struct.pack("<HHI", SET, slot_of_key(key) // 16, 3))
-        parts += [struct.pack("<I", len(arg)) + arg for arg in (b"set", key, value)]
+def command_entry(commands: list[tuple[bytes, ...]]) -> bytes:
+    """The payload of an entry of commands with one key each (byte table: csrc/groups/log/batch.c)."""
+    parts = [struct.pack("<HHIQQ", 1, 0, len(commands), 1 << 40, 7)]
+    for argv in commands:
+        parts.append(struct.pack("<HHI", BY_NAME[argv[0].decode()].id, slot_of_key(argv[1]) // 16, len(argv)))
+        parts += [struct.pack("<I", len(arg)) + arg for arg in argv]
     return b"".join(parts)
+
+
+def set_entry(pairs: list[tuple[bytes, bytes]]) -> bytes:
+    return command_entry([(b"set", key, value) for key, value in pairs])
 
 
 def keys_of_group(group: int, n: int) -> list[bytes]:
@@ -87,6 +90,14 @@ def engine_on(store: Store) -> Engine:
     return Engine(config, store, build_cmdtab(), ffi.new("nd_metrics *"))
 
 
+def apply_entry(store: Store, group: int, payload: bytes, index: int, term: int = 2) -> None:
+    with closing(engine_on(store)) as engine:
+        engine.set_applied(group, index - 1, term)
+        array, keep = wal.to_c_record_array([wal.Record(wal.ENTRY, group, term, index, payload, wal.DATA)])
+        engine.replay(array, 1)
+        del keep
+
+
 def fill(
     store: Store,
     group: int,
@@ -97,11 +108,7 @@ def fill(
     term: int = 2,
 ) -> None:
     """Applies one entry of SET commands. With `checkpoint`, it then stores the rows and `state` as the group's."""
-    with closing(engine_on(store)) as engine:
-        engine.set_applied(group, index - 1, term)
-        array, keep = wal.to_c_record_array([wal.Record(wal.ENTRY, group, term, index, set_entry(pairs), wal.DATA)])
-        engine.replay(array, 1)
-        del keep
+    apply_entry(store, group, set_entry(pairs), index, term)
     if checkpoint:
         checkpoint_now(store, group, index, state, term)
 

@@ -18,6 +18,7 @@ from nodedb_node.lmdb_format import read_page_bytes
 PAGES_BIT = 1 << 31  # set in the slice number of an LMDB key if the row is a collection's page
 NAME = slice(14, -1)  # a short name in an LMDB key: docs/internals/formats/store.md
 VALUE_SUMS = 0xA8
+DIRTY_FLAG = (10, 4)  # the byte and bit in a page's header by which LMDB takes it for a transaction's own copy
 GROWTH_BYTES = 1 << 30  # a running node's checkpoint may extend the file after it has been mapped
 
 _ffi = FFI()
