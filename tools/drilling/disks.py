@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from nodedb_node.errors import StartError
 from nodedb_node.host import set_aside
 from tools.support import damage
-from tools.support.cluster import Failed, LocalCluster, run_verb, wait_for
+from tools.support.cluster import LOG_SHOWN, Failed, LocalCluster, run_verb, wait_for
 from tools.support.delays import InjectedDelays
 
 if TYPE_CHECKING:
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 WAIT_S = 300.0
 FLIPS = 5
-LOG_SHOWN = 4000  # characters
 SLOW_SYNC_MS = 800
 STALL_S = 2.0
 HEADER_BYTES = 128  # at the start of a store, without which it cannot be opened

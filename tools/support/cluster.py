@@ -67,6 +67,7 @@ SENTINEL_PORT_OFFSET = 7
 SENTINEL_PORT = "NODEDB_CLIENTS_SENTINEL_PORT"  # with this setting, each node gets its own Sentinel port
 JOIN_S = 5.0  # additional start time allowed for each worker
 EARLIER = "earlier-"  # a file with this prefix has what a node logged before its last start
+LOG_SHOWN = 4000  # characters of a log in the report of a failure
 STOP_S = 20.0
 SPREAD_S = 15.0
 MIB = 1 << 20
@@ -287,7 +288,10 @@ class LocalCluster:
             self._raise_if_start_failed(node)
             return False
 
-        wait_for(is_serving, lambda: f"node {node} does not serve; see {self.log_file(node)}", deadline)
+        def describe_failure() -> str:
+            return f"node {node} does not serve; {self.log_file(node)} ends with:\n{self.log_of(node)[-LOG_SHOWN:]}"
+
+        wait_for(is_serving, describe_failure, deadline)
 
     def signal(self, node: int, number: int) -> None:
         """Sends a signal to the supervisor, or SIGKILL to all the node's processes, and waits until they have
