@@ -8,6 +8,7 @@
 
 #define PAGE_BRANCH 1
 #define PAGE_LEAF 2
+#define PAGE_OVERFLOW 4
 #define PAGE_DIRTY 0x10 /* a write transaction's own copy */
 #define NODE_OVERFLOW 1 /* the value has pages of its own, and the node holds the first one's number */
 #define TREE_DEPTH_MAX 32
@@ -23,7 +24,19 @@ typedef struct node_head { /* the key follows, and in a leaf then the value */
     uint16_t key_bytes;
 } node_head;
 
-_Static_assert(sizeof(page_head) == 16 && sizeof(node_head) == 8, "LMDB's layout");
+typedef struct overflow_head { /* begins the pages of a large value */
+    uint64_t number;
+    uint16_t unused, flags;
+    uint32_t pages;
+} overflow_head;
+
+typedef struct table_record {
+    uint32_t unused;
+    uint16_t flags, depth;
+    uint64_t branch_pages, leaf_pages, overflow_pages, rows, root;
+} table_record;
+
+_Static_assert(sizeof(page_head) == 16 && sizeof(node_head) == 8 && sizeof(table_record) == 48, "LMDB's layout");
 
 typedef struct page_node {
     node_head head;

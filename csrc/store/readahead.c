@@ -18,14 +18,6 @@
 #define WINDOW_BYTES (1u << 20)
 #define VISITS_MAX 4096 /* damaged branches may form a cycle */
 
-typedef struct table_record {
-    uint32_t unused;
-    uint16_t flags, depth;
-    uint64_t branch_pages, leaf_pages, overflow_pages, rows, root;
-} table_record;
-
-_Static_assert(sizeof(table_record) == 48, "LMDB's layout");
-
 bool nd_thread_has_read_disk(long *reads)
 {
     struct rusage usage;

@@ -5,13 +5,15 @@
 #include "store/trap.h"
 
 #define BRANCH_CHILDREN_MIN 2
+#define CURSOR_POSITIONED 1
 
 /* The layout of a cursor in LMDB 0.9, which has no function that tells a cursor's pages. */
 typedef struct cursor_path {
     const void *other_cursors[3];
     const MDB_txn *txn;
     MDB_dbi dbi;
-    const void *table[3];
+    const table_record *table;
+    const void *table_state[2];
     uint16_t depth, leaf_level;
     uint32_t flags;
     const page_head *pages[TREE_DEPTH_MAX]; /* from the root down */
@@ -30,8 +32,14 @@ static const cursor_path *path_of(MDB_cursor *cursor)
 {
     const cursor_path *path = (const cursor_path *)cursor;
     const bool matches = path->txn == mdb_cursor_txn(cursor) && path->dbi == mdb_cursor_dbi(cursor) &&
-                         path->depth <= TREE_DEPTH_MAX && path->depth == path->leaf_level + 1;
+                         (path->flags & CURSOR_POSITIONED) && path->depth <= TREE_DEPTH_MAX &&
+                         path->depth == path->leaf_level + 1;
     return matches ? path : NULL;
+}
+
+static page_node node_at_cursor(const cursor_path *path, uint32_t page_bytes, uint32_t level)
+{
+    return page_node_at(path->pages[level], page_bytes, path->indexes[level]);
 }
 
 /* Returns the space that the node takes in its page, without its offset. */
@@ -62,7 +70,7 @@ static bool is_page_intact(const page_head *page, uint32_t page_bytes, uint16_t 
             return false;
         total_bytes += bytes;
     }
-    return page->nodes_begin + total_bytes <= page_bytes;
+    return page->nodes_begin + total_bytes == page_bytes; /* LMDB leaves no gaps between nodes */
 }
 
 /* LMDB frees a page by the number in its header, so that must be the one that its parent has. */
@@ -73,12 +81,40 @@ static int verify_path(const cursor_path *path, uint32_t page_bytes)
         const uint16_t kind = level == path->leaf_level ? PAGE_LEAF : PAGE_BRANCH;
         if (page->flags == (kind | PAGE_DIRTY))
             continue;
-        if (level > 0 &&
-            page->number != page_node_at(path->pages[level - 1], page_bytes, path->indexes[level - 1]).page)
-            return MDB_CORRUPTED;
-        if (!is_page_intact(page, page_bytes, kind))
+        const uint64_t number = level == 0 ? path->table->root : node_at_cursor(path, page_bytes, level - 1).page;
+        if (page->number != number || !is_page_intact(page, page_bytes, kind))
             return MDB_CORRUPTED;
     }
+    return 0;
+}
+
+static bool has_page_header(const page_head *page, uint64_t number)
+{
+    const bool has_kind = page->flags == PAGE_BRANCH || page->flags == PAGE_LEAF || page->flags == PAGE_OVERFLOW;
+    return page->number == number && has_kind;
+}
+
+/* LMDB frees the pages of a replaced value by the number and the count in their header. A value that was overwritten
+ * within one transaction may have more pages than it needs, but none of them has a header of its own. */
+static int verify_overflow_pages(const write_check *check, const cursor_path *path)
+{
+    const page_node node = node_at_cursor(path, check->page_bytes, path->leaf_level);
+    if (!(node.head.flags & NODE_OVERFLOW))
+        return 0;
+    MDB_val key, value;
+    const int rc = mdb_cursor_get(check->cursor, &key, &value, MDB_GET_CURRENT);
+    if (rc != 0)
+        return rc;
+    const uint8_t *first = (const uint8_t *)value.mv_data - sizeof(overflow_head);
+    const overflow_head *head = (const overflow_head *)first;
+    if (head->flags == (PAGE_OVERFLOW | PAGE_DIRTY))
+        return 0;
+    const uint64_t needed = (sizeof *head + value.mv_size + check->page_bytes - 1) / check->page_bytes;
+    if (head->flags != PAGE_OVERFLOW || head->number != node.page || head->pages < needed)
+        return MDB_CORRUPTED;
+    for (uint64_t i = needed; i < head->pages; i++)
+        if (has_page_header((const page_head *)(first + i * check->page_bytes), head->number + i))
+            return MDB_CORRUPTED;
     return 0;
 }
 
@@ -107,7 +143,7 @@ static int verify_neighbour(write_check *check, const cursor_path *path, uint32_
 static bool deletion_leaves_leaf_underfull(const cursor_path *path, uint32_t page_bytes)
 {
     const page_head *leaf = path->pages[path->leaf_level];
-    const node_head node = page_node_at(leaf, page_bytes, path->indexes[path->leaf_level]).head;
+    const node_head node = node_at_cursor(path, page_bytes, path->leaf_level).head;
     const uint64_t capacity_bytes = page_bytes - sizeof *leaf;
     const uint64_t free_bytes = leaf->nodes_begin - leaf->offsets_end + sizeof(uint16_t) + node_bytes(&node, PAGE_LEAF);
     return 4 * free_bytes > 3 * capacity_bytes;
@@ -120,6 +156,8 @@ static int check_deletion_untrapped(void *arg)
     if (!path)
         return 0;
     int rc = verify_path(path, check->page_bytes);
+    if (rc == 0)
+        rc = verify_overflow_pages(check, path);
     bool may_underflow = rc == 0 && deletion_leaves_leaf_underfull(path, check->page_bytes);
     for (uint32_t level = path->leaf_level; rc == 0 && may_underflow && level > 0; level--) {
         rc = verify_neighbour(check, path, level);
@@ -131,11 +169,15 @@ static int check_deletion_untrapped(void *arg)
 static int check_put_untrapped(void *arg)
 {
     write_check *check = arg;
-    const int rc = mdb_cursor_get(check->cursor, &check->key, NULL, MDB_SET);
+    int rc = mdb_cursor_get(check->cursor, &check->key, NULL, MDB_SET);
+    const bool replaces = rc == 0;
     if (rc != 0 && rc != MDB_NOTFOUND)
         return rc;
     const cursor_path *path = path_of(check->cursor);
-    return path ? verify_path(path, check->page_bytes) : 0;
+    if (!path)
+        return 0;
+    rc = verify_path(path, check->page_bytes);
+    return rc == 0 && replaces ? verify_overflow_pages(check, path) : rc;
 }
 
 static int run_check(int (*check_untrapped)(void *), write_check *check)

@@ -5,7 +5,8 @@
  * beside its own, which LMDB uses if a deletion leaves a leaf under a quarter full, or a branch with one child.
  *
  * Invariant: a page is verified before the transaction copies it, so copies are trusted. The check reads no leaf that
- * LMDB would not read, except beside a branch with two children.
+ * LMDB would not read, except beside a branch with two children. LMDB's own tables, the list of free pages and the
+ * table of tables, are not verified.
  */
 #ifndef ND_WRITE_CHECK_H
 #define ND_WRITE_CHECK_H

@@ -7,18 +7,21 @@ import shutil
 from functools import partial
 from itertools import product
 
+import lmdb
 import pytest
 
 from nodedb_node.lmdb_format import create_empty_file, read_page_bytes
 from tests.seeds import run_seed
 from tests.storage.rows import BOTH_PAGE_SIZES, apply_entry, checkpoint_now, command_entry, open_store
 from tests.storage.test_damage import GROUP, SHORT, stored
-from tools.support.damage import DIRTY_FLAG, flip, keys_by_page, overwrite
+from tools.support.damage import DIRTY_FLAG, flip, keys_by_page, list_row_locations, overwrite
 from workers.shard.rebuild import rebuild_store
 
 PADDING = b"." * 370  # long keys make a deep tree, whose branches are rebalanced too
 KEYS = [b"{%s}%d%s" % (tag, number, PADDING) for tag in SHORT for number in range(2)]
 EXPIRING = KEYS[::2]
+LARGE_VALUE = b"large" * 8000  # has pages of its own
+VALUES = dict.fromkeys(KEYS, b"value") | dict.fromkeys(KEYS[::100], LARGE_VALUE)
 FAR_FUTURE_MS = b"%d" % (1 << 45)
 # In a page's header and first offsets. The dirty flag makes LMDB fault, which test_disk_damage.py covers.
 FLIPS = [place for place in product(range(32), range(8)) if place != DIRTY_FLAG]
@@ -29,7 +32,7 @@ TRIALS = int(os.environ.get("DAMAGES", "30"))
 def original(request, tmp_path_factory):
     path = tmp_path_factory.mktemp("original")
     create_empty_file(str(path), request.param)
-    commands = [(b"set", key, b"value") for key in KEYS] + [(b"pexpireat", key, FAR_FUTURE_MS) for key in EXPIRING]
+    commands = [(b"set", *row) for row in VALUES.items()] + [(b"pexpireat", key, FAR_FUTURE_MS) for key in EXPIRING]
     with open_store(path, [GROUP]) as store:
         assert store.use_checksums()
         apply_entry(store, GROUP, command_entry(commands), 5)
@@ -50,7 +53,7 @@ def write_and_damage(original, directory, deleted, added, damage):
     results = rebuild_store(str(directory), accepts_loss=True)
     with open_store(path, [GROUP]) as store:
         saved = stored(store)
-    expected = dict.fromkeys(set(KEYS).difference(deleted).union(added), b"value")
+    expected = {key: VALUES[key] for key in VALUES.keys() - deleted} | dict.fromkeys(added, b"value")
     assert saved.items() <= expected.items()
     assert len(saved) == len(expected) - sum(result.keys_lost for result in results)
     shutil.rmtree(directory)
@@ -72,6 +75,28 @@ def test_a_deletion_that_leaves_its_page_full_reads_no_other(original, tmp_path)
     )
 
 
+def large_value_pages(original):
+    """Returns the offset of each large value's first page."""
+    page_bytes = read_page_bytes(str(original))
+    with list_row_locations(original) as rows:
+        return [row.head.start // page_bytes * page_bytes for row in rows if len(row.value) == len(LARGE_VALUE)]
+
+
+@pytest.mark.parametrize("overwrites", [False, True])
+@pytest.mark.parametrize(("offset", "bit"), [(0, 5), (4, 0), (12, 0), (12, 1), (12, 4), (15, 6)])
+def test_a_large_value_with_a_wrong_page_number_or_count_frees_no_page(original, tmp_path, overwrites, offset, bit):
+    page = large_value_pages(original)[0]
+    keys = [key for key, value in VALUES.items() if value == LARGE_VALUE]
+    deleted, added = ([], keys) if overwrites else (keys, [])
+    assert write_and_damage(original, tmp_path / "copy", deleted, added, lambda file: flip(file, page + offset, bit))
+
+
+def test_a_root_with_a_wrong_page_number_frees_no_page(original, tmp_path):
+    with lmdb.open(str(original), readonly=True, lib_version=0) as environment, environment.begin() as txn:
+        root = int.from_bytes(txn.get(b"rows")[-8:], "little") * read_page_bytes(str(original))
+    assert write_and_damage(original, tmp_path / "copy", KEYS[:1], [], lambda file: flip(file, root, 3))
+
+
 def damage_page(file, rng, page, page_bytes):
     match rng.choice(["zeroes", "zeroes", "garbage", "flip"]):
         case "zeroes":
@@ -88,6 +113,7 @@ def test_random_writes_beside_random_damage_crash_nothing_and_hide_no_loss(origi
     page_bytes = read_page_bytes(str(original))
     matches = re.finditer(re.escape(PADDING), (original / "data.mdb").read_bytes())
     pages = sorted({match.start() // page_bytes * page_bytes for match in matches})  # of rows and of expiry times
+    pages += large_value_pages(original)
     ordered_keys = [key for keys in keys_by_page(original).values() for key in keys]
     noticed = 0
     for _ in range(TRIALS):
