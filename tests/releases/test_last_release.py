@@ -32,8 +32,8 @@ from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
-RELEASE = "a66f7476"  # 0.9.0
-RELEASE_LEVEL = 13
+RELEASE = "ba0cf8c8"  # 0.10.0
+RELEASE_LEVEL = 14
 WAIT_S = 120
 AGED_KEYS, AGING_CHECKPOINTS = 10_000, 20
 MOVE = "redis.call('DECRBY', KEYS[1], 3) return redis.call('INCRBY', KEYS[2], 3)"
