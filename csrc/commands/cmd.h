@@ -70,7 +70,7 @@
 #define ND_CMD_IDS_MAX 1024
 /* The highest apply level that this version knows. An entry's header has the highest level of its commands. The level
  * rises with each change that older versions would misread: see nodedb_node/membership/levels.py. */
-#define ND_APPLY_LEVEL 14
+#define ND_APPLY_LEVEL 15
 #define ND_ACL_READ 1 /* the access of a command to a key, as access rules see it */
 #define ND_ACL_WRITE 2
 
