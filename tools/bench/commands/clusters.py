@@ -11,8 +11,6 @@ import click
 
 from tools.bench import catchup as catchup_run
 from tools.bench import cluster as cluster_run
-from tools.bench import groups as groups_run
-from tools.bench import lanes as lane_run
 from tools.bench import mirror as mirror_run
 from tools.bench import report
 from tools.bench import startup as start_run
@@ -169,45 +167,6 @@ def placement(what: str, base: Path, busy_percent: int) -> None:
     runs |= {"groups": run.measure_many_groups(nodes), "sequencer": run.measure_sequencer_cpu(nodes)}
     for line in runs[what]:
         console.print(line, highlight=False)
-
-
-@main.command()
-@click.option("--busy", default=64, show_default=True, help="Groups that all propose 1 KiB in every turn.")
-@click.option("--turns", default=500, show_default=True)
-@click.option("--idle", default=1000, show_default=True, help="Groups in which nothing happens.")
-@click.option("--seconds", default=20, show_default=True, help="Simulated time.")
-def groups(busy: int, turns: int, idle: int, seconds: int) -> None:
-    """Measures the CPU time of many Raft groups in one of three simulated processes, without disk and network."""
-    turn = groups_run.measure_busy_groups(busy, turns)
-    rest = groups_run.measure_idle_groups(idle, seconds)
-    console.print(f"{turn.groups} busy groups, 3 nodes, 1 KiB each: {turn.leader_us_per_turn / 1000:.2f} ms per turn")
-    console.print(
-        f"{rest.groups} idle groups, {rest.led} of them led here: {rest.core_percent:.3f} % of a core, "
-        f"{rest.messages_per_peer:.0f} messages/s to and from each peer"
-    )
-
-
-@main.command()
-@click.option("--rounds", default=3, show_default=True)
-@click.option("--seconds", default=3.0, show_default=True, help="Per measurement.")
-@click.option("--case", "cases", multiple=True, default=(*lane_run.CASES, "reconnect"), help="Repeat; default: all.")
-@click.option("--veth", is_flag=True, help="Also between two network namespaces, 1500 B; needs root.")
-@click.option(
-    "--others-max", default=lane_run.OTHERS_ANY, help="Percent of a core; cells in which others took more are repeated."
-)
-@json_option
-def lanes(
-    rounds: int, seconds: float, cases: tuple[str, ...], veth: bool, others_max: float, json_path: Path | None
-) -> None:
-    """Compares QUIC lanes with TLS over TCP: throughput, round trips, messages, heartbeats and reconnects."""
-    found = lane_run.run(rounds, seconds, cases, veth, others_max, console.print)
-    for place, by_case in found.items():
-        for case, by_kind in by_case.items():
-            for kind, figures in by_kind.items():
-                shown = "  ".join(f"{name} {value:.1f}" for name, value in figures.items())
-                console.print(f"{place:9} {case:10} {kind:8} {shown}", soft_wrap=True)
-    if json_path:
-        json_path.write_text(json.dumps(found, indent=1))
 
 
 @main.command()

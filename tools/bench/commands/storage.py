@@ -9,7 +9,6 @@ from pathlib import Path
 import click
 
 from tools.bench import aged as aged_run
-from tools.bench import checkpoint as checkpoint_run
 from tools.bench import large as large_run
 from tools.bench import memory as memory_run
 from tools.bench import ratios as ratio_run
@@ -26,7 +25,7 @@ from tools.bench.commands.common import (
     report_results,
     running_servers,
 )
-from tools.bench.servers import NodeServer, RedisServer, fill_keys, repository_root
+from tools.bench.servers import NodeServer, RedisServer, repository_root
 from tools.support.cluster import ROOT
 from tools.support.volume import unavailable
 
@@ -111,27 +110,6 @@ def merge(json_path: Path | None, paths: tuple[Path, ...]) -> None:
     report.print_rows(console, rows, ours, base)
     if json_path:
         report.write_json(json_path, ratio_run.as_json(rows, found, facts, workers))
-
-
-@main.command()
-@directory_option
-@json_option
-@click.option("--workers", default=1, show_default=True)
-@click.option("--fraction", default=0.5, show_default=True, help="Share of the node's peak SET rate.")
-@click.option("--seconds", default=40.0, show_default=True)
-@click.option("--dirty-mib", default=16, show_default=True, help="Changed rows that start a checkpoint.")
-@click.option("--keys", default=1_000_000, show_default=True)
-def checkpoint(
-    base: Path, json_path: Path | None, workers: int, fraction: float, seconds: float, dirty_mib: int, keys: int
-) -> None:
-    """Measures the p99 of SET and the event loop's delay while checkpoints run."""
-    load = LoadSettings(keys=keys)
-    node = NodeServer("node", base / "node", workers=workers)
-    node.environment["NODEDB_STORE_DIRTY_BYTES_MAX"] = str(dirty_mib << 20)
-    with running_servers(node):
-        fill_keys(node.port, keys, load.value_bytes)
-        facts = report.machine_facts() | {"node": node.describe(), "dirty_mib": dirty_mib}
-        report_results(facts, checkpoint_run.measure(node, fraction, seconds, load), json_path)
 
 
 @main.command()
