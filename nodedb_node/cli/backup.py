@@ -29,12 +29,17 @@ from nodedb_node.storage.audit import audit
 @click.option(
     "--rate", metavar="MIB", type=click.IntRange(0), default=200, show_default=True, help="MiB/s; 0 means no limit."
 )
-def command(target: str, config_file: str | None, data_dir: str | None, rate: int) -> int:
+@click.option(
+    "--allow-stale",
+    is_flag=True,
+    help="Back up a cluster node that is stopped or has no majority, although it may lack acknowledged writes.",
+)
+def command(target: str, config_file: str | None, data_dir: str | None, rate: int, allow_stale: bool) -> int:
     """Back up a node to the new directory DIR, or as a tar stream to standard output.
 
     Run this on the node's machine, as its user; the node may be running. The backup contains every write acknowledged
-    before it began, whole transactions only, and also the node's private keys and password hashes. A cluster node that
-    holds only some of the keys first fetches the rest, and must be running for that.
+    before it began, whole transactions only, and also the node's private keys and password hashes. A cluster node must
+    be running and have a majority. If it holds only some of the keys, it first fetches the rest.
 
     Exit code 65 when the backup was written but the stored rows are damaged."""
     config = load_config(config_file, settings_from_flags({"data_dir": data_dir}))
@@ -44,7 +49,7 @@ def command(target: str, config_file: str | None, data_dir: str | None, rate: in
     progress = StatusLine()
     try:
         place: BackupDestination = TarTarget(sys.stdout.buffer) if target == "-" else DirectoryTarget(target)
-        others = BackupPointFinder(path, config_file, progress.update)
+        others = BackupPointFinder(path, config_file, progress.update, allow_stale)
         taken = take_backup(path, place, rate << 20, progress, others, config.wal.floor_bytes)
     except OSError as error:
         reason = error.strerror or str(error)

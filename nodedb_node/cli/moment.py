@@ -1,7 +1,8 @@
 """The requests that a cluster member's backup makes of the running node: a replica of every group, and a consistent
 point in all logs. Does I/O: HTTP requests, waiting.
 
-Invariant: a point is returned only when the local replicas of all groups have reached it.
+Invariant: a point is returned only when the local replicas of all groups have reached it. Without a point, there is no
+backup unless the user accepts a stale one.
 """
 
 from __future__ import annotations
@@ -41,9 +42,12 @@ class ReplicasBehind(StartError):
 
 class BackupPointFinder:
     """Finds a consistent backup point in the cluster of this directory's node. `told` receives messages for
-    the user."""
+    the user. With `allow_stale`, the backup goes on if there is no such point."""
 
-    def __init__(self, path: str, config_file: str | None, told: Callable[[str], None]) -> None:
+    def __init__(
+        self, path: str, config_file: str | None, told: Callable[[str], None], allow_stale: bool = False
+    ) -> None:
+        self._allow_stale = allow_stale
         self._path, self._asked, self._told = path, AdminClient(config_file, path), told
         self._name = secrets.token_hex(8)  # identifies this request, as another backup may need the replicas longer
         self._refusal = ""  # why the node refused the last request for replicas
@@ -147,9 +151,12 @@ class BackupPointFinder:
     # ---- log indexes ----
 
     def find(self, cluster: Cluster) -> tuple[int, ...]:
-        """Returns each vShard's log index, or () after a message to the user if the cluster cannot provide them."""
-        if cluster.level < levels.SPREAD or self._unsaid:
+        """Returns each vShard's log index, or () if the local logs are to be taken whole. Raises StartError."""
+        is_only_node = len(cluster.nodes) == 1
+        if self._unsaid or (is_only_node and (cluster.level < levels.SPREAD or not lock_holder(self._path))):
             return ()
+        if cluster.level < levels.SPREAD:
+            return self._accept_stale("the cluster's upgrade is not finished")
         why: StartError | str = "the node does not run"
         end = time.monotonic() + ASK_SECONDS
         while lock_holder(self._path) and time.monotonic() < end:
@@ -167,7 +174,14 @@ class BackupPointFinder:
             raise StartError(ExitCode.TEMPORARY, f"{why}: back up another node, or this one later")
         if len(cluster.nodes) > cluster.replicas:
             raise StartError(ExitCode.TEMPORARY, f"no consistent point in time was found: {why}")
-        click.echo(f"a transaction in progress may be included only in part: {why}", err=True)
+        return self._accept_stale(str(why))
+
+    def _accept_stale(self, why: str) -> tuple[()]:
+        if not self._allow_stale:
+            line = f"no backup was made, because it might lack acknowledged writes ({why})"
+            advice = "back up a running node that has a majority, or add --allow-stale to save what this one has"
+            raise StartError(ExitCode.UNAVAILABLE, f"{line}: {advice}")
+        click.echo(f"the backup may lack acknowledged writes, and have transactions only in part: {why}", err=True)
         return ()
 
     def _fetch_log_indexes(self) -> list[int]:

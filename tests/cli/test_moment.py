@@ -53,8 +53,8 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Running]:
     yield found
 
 
-def moment_of(node: Running, path: Path) -> BackupPointFinder:
-    made = BackupPointFinder(str(path), None, lambda _: None)
+def moment_of(node: Running, path: Path, allow_stale: bool = False) -> BackupPointFinder:
+    made = BackupPointFinder(str(path), None, lambda _: None, allow_stale)
     made._asked = node
     return made
 
@@ -88,11 +88,11 @@ def test_a_group_that_nobody_sends_is_not_waited_for_for_ever(
     assert asked[-1].ends and len({order.backup for order in asked}) == 1
 
 
-def test_without_a_majority_a_backup_soon_goes_on_with_a_warning_or_says_why_not(
+def test_without_a_majority_a_stale_backup_soon_goes_on_with_a_warning_or_says_why_not(
     node: Running, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.leaderless = "1 of 8 groups have no leader"
-    with moment_of(node, tmp_path).with_all_replicas(cluster(3)):
+    with moment_of(node, tmp_path, allow_stale=True).with_all_replicas(cluster(3)):
         assert "only in part: 1 of 8 groups have no leader" in capsys.readouterr().err
     with (
         pytest.raises(StartError, match=r"no leader\).* Recover from"),
@@ -100,3 +100,23 @@ def test_without_a_majority_a_backup_soon_goes_on_with_a_warning_or_says_why_not
     ):
         pytest.fail("some groups are missing")
     assert node.now < 2 * moment.LEADERLESS_SECONDS + 5 and not node.ordered
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_member_that_cannot_know_the_latest_writes_is_not_backed_up(
+    node: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_running: bool
+) -> None:
+    node.leaderless = "1 of 8 groups have no leader"
+    monkeypatch.setattr(moment, "lock_holder", lambda _: is_running)
+    with (
+        pytest.raises(StartError, match=r"might lack acknowledged writes.* --allow-stale"),
+        moment_of(node, tmp_path).with_all_replicas(cluster(3)),
+    ):
+        pytest.fail("the stores would be read now")
+
+
+def test_the_only_member_is_backed_up_while_it_is_stopped(
+    node: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(moment, "lock_holder", lambda _: None)
+    assert moment_of(node, tmp_path).find(cluster(1)) == ()

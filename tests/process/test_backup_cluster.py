@@ -53,7 +53,7 @@ def test_a_backup_holds_each_transaction_whole_or_not_at_all(tmp_path: Path) -> 
             wait_for(lambda: all(map(int.__ge__, done, enough)), "some transfers", 60)
             with held_back(cluster, done):
                 backup = subprocess.Popen(
-                    [*CLI, "backup", tmp_path / "copy", "--data-dir", cluster.data_dir(1)], stderr=-1
+                    [*CLI, "backup", tmp_path / "copy", "--allow-stale", "--data-dir", cluster.data_dir(1)], stderr=-1
                 )
                 wait_for((tmp_path / "copy.partial").exists, "the backup to begin", 60)
                 time.sleep(0.3)
@@ -65,7 +65,8 @@ def test_a_backup_holds_each_transaction_whole_or_not_at_all(tmp_path: Path) -> 
             stop.set()
             for thread in threads:
                 thread.join()
-    assert "in part: the node does not run" in nodedb("backup", tmp_path / "late", "--data-dir", cluster.data_dir(2))
+    warning = nodedb("backup", tmp_path / "late", "--allow-stale", "--data-dir", cluster.data_dir(2))
+    assert "in part: the node does not run" in warning
     for copy in ("copy", "late"):  # the second one has the form of earlier versions
         with Node(tmp_path / f"new-{copy}", workers=2) as restored:
             restored.directory.mkdir()
@@ -136,7 +137,7 @@ def held_back(cluster: LocalCluster, done: list[int]) -> Iterator[None]:
 
 def takes_whole(cluster: LocalCluster, copy: Path) -> bool:
     shutil.rmtree(copy)
-    return "in part" not in nodedb("backup", copy, "--data-dir", cluster.data_dir(1))
+    return "in part" not in nodedb("backup", copy, "--allow-stale", "--data-dir", cluster.data_dir(1))
 
 
 def nodedb(*words: object) -> str:
