@@ -40,7 +40,7 @@ from nodedb_node.host import fallbacks
 from nodedb_node.ids import NodeId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, node_of
-from nodedb_node.membership.mirrors import ArchiveStatus, MirrorStatus
+from nodedb_node.membership.mirrors import ArchiveStatus, MirrorStatus, mirroring_warnings
 from nodedb_node.membership.placement import planned_replica_nodes
 from nodedb_node.membership.swim.messages import MemberState as Liveness
 from nodedb_node.multiraft.messages import REASON_TEXT, StallReason
@@ -314,7 +314,7 @@ def build_status_document(
         generation=now.generation,
         ready=not failed,
         reasons=failed,
-        warnings=(*damage, *_collect_warnings(nodes, now.subsystems), *_sidecar_warnings(now), *_tcp_warnings(now)),
+        warnings=(*damage, *_collect_warnings(nodes, now.subsystems), *_service_warnings(now)),
         damage=damage,
         checks=checks,
         fallbacks=_describe_fallbacks(now),
@@ -400,6 +400,10 @@ def _describe_store_damage(now: NodeFacts) -> str:
     if count := sum(worker.counters.values["store_damaged_vshards"] for worker in now.workers):
         return f"{count} of its vShards"
     return "a store's file" if any(worker.counters.values["store_file_damaged"] for worker in now.workers) else ""
+
+
+def _service_warnings(now: NodeFacts) -> list[str]:
+    return [*_sidecar_warnings(now), *_tcp_warnings(now), *mirroring_warnings(now.mirroring)]
 
 
 def _tcp_warnings(now: NodeFacts) -> Iterator[str]:

@@ -14,7 +14,7 @@ from nodedb_node.cli.format import replace_control_characters
 from nodedb_node.cli.progress import StatusLine, run_store_audit_and_wait
 from nodedb_node.config import host_and_port
 from nodedb_node.errors import ExitCode, StartError
-from nodedb_node.membership.mirrors import MirroringStatus, MirrorStatus
+from nodedb_node.membership.mirrors import NEED_OPERATOR, MirroringStatus, MirrorStatus
 from nodedb_node.mirror.texts import format_iso_time, mirror_lines
 from nodedb_node.partition import VSHARDS
 from nodedb_node.rpc import orders
@@ -89,7 +89,7 @@ def wait_for_mirror_catch_up(timeout: float | None, **where: str | None) -> int:
             line = replace_control_characters(next(mirror_lines(last.status)))
             if last.status.role != "mirror":
                 raise StartError(ExitCode.UNAVAILABLE, "this cluster is not a mirror: run this at the mirror")
-            if last.status.state == "diverged":
+            if last.status.state in NEED_OPERATOR:
                 raise StartError(ExitCode.DATA, line)
             if time.monotonic() > end_s:
                 raise StartError(ExitCode.TEMPORARY, f"the time is up; {line}")
@@ -130,7 +130,7 @@ def compare_mirror_with_source(timeout: float, **where: str | None) -> int:
         while True:
             found = asked.send_request(orders.VerifyMirror(sorted(left)), orders.VerifyMirrorReply)
             line = replace_control_characters(found.problem or next(mirror_lines(found.status)))
-            if found.status.state == "diverged":
+            if found.status.state in NEED_OPERATOR:
                 raise StartError(ExitCode.DATA, line)
             different |= suspects.intersection(found.different)  # a difference counts when it is seen twice
             suspects.update(found.different)

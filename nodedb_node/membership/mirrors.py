@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from enum import StrEnum
 
 from msgspec import Struct
@@ -10,7 +10,9 @@ from msgspec.structs import replace
 
 Address = tuple[str, int]
 WORST_FIRST = ("diverged", "disconnected", "behind", "copying", "following")
+NEED_OPERATOR = ("diverged", "behind")  # a mirror in these states keeps its rows until it is told otherwise
 SILENT_S = 5.0
+ARCHIVE_STALLED_MS = 60_000
 UNREACHED = "the node that leads group 0 does not answer on its mirror port"
 
 
@@ -194,7 +196,7 @@ def source_link_for_role_reply(state: MirroringState, status: MirrorStatus) -> S
     if state.upstream is None:
         return None
     host, port = state.upstream.seed or min(state.upstream.addresses.values(), default=("", 0))
-    states = {"following": "connected", "copying": "sync", "behind": "sync"}
+    states = {"following": "connected", "copying": "sync"}
     return SourceLink(host, port, states.get(status.state or "", "connect"))
 
 
@@ -233,4 +235,20 @@ def _estimate_archive_status(
         told, age_s = ArchiveStatus(state="copying", url=archive.url), min(age_s, (now_ms - archive.started_ms) / 1000)
     told = replace(told, keep_s=archive.keep_s, lag_ms=max(0, now_ms - (told.until_ms or archive.started_ms)))
     told = replace(told, damage=archive.damage if now_ms < archive.damaged_ms + archive.keep_s * 1000 else "")
-    return replace(told, state="failing", problem=UNREACHED) if age_s > SILENT_S else told
+    if age_s > SILENT_S:
+        return replace(told, state="failing", problem=UNREACHED)
+    if told.state == "following" and told.lag_ms >= ARCHIVE_STALLED_MS:
+        problem = told.problem or "it is over a minute behind: check whether its storage hangs or is slow"
+        return replace(told, state="failing", problem=problem)
+    return told
+
+
+def mirroring_warnings(status: MirroringStatus) -> Iterator[str]:
+    """Yields a line for the archive and for mirrors if they have stopped receiving writes."""
+    if status.archive.state == "failing":
+        yield f"the archive is failing: {status.archive.problem}"
+    if status.mirror.role == "mirror" and status.mirror.state in NEED_OPERATOR:
+        yield f"this mirror has stopped following: {status.mirror.problem}"
+    for row in status.mirror.mirrors:
+        if row.state in NEED_OPERATOR:
+            yield f"mirror {row.name} has stopped following: run nodedb-node mirror status there"

@@ -55,7 +55,7 @@ def _format_transport(transport: str) -> str:
 def mirror_lines(found: MirrorStatus) -> Iterator[str]:
     problem = f": {found.problem}" if found.problem else ""
     if found.role == "mirror":
-        copied = f", {found.copied_vshards} of {VSHARDS} vShards" if found.state in ("copying", "behind") else ""
+        copied = f", {found.copied_vshards} of {VSHARDS} vShards" if found.state == "copying" else ""
         yield f"mirror: {found.state}{copied}{_format_lag(found.lag_ms)}{_format_transport(found.transport)}{problem}"
         return
     yield f"source of {len(found.mirrors)} mirror{'' if len(found.mirrors) == 1 else 's'}{problem}"

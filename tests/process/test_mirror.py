@@ -148,7 +148,7 @@ def test_a_mirror_follows_switches_twice_and_is_promoted(tmp_path):
         wait_for(lambda: "was removed" in status(source)["problem"], "the mirror to be refused")
 
 
-def test_a_mirror_loads_before_it_serves_recovers_from_a_gap_and_refuses_a_restored_source(tmp_path):
+def test_a_mirror_loads_before_it_serves_keeps_its_rows_at_a_gap_and_refuses_a_restored_source(tmp_path):
     rng = random.Random(run_seed())
     slow = SHORT_LOG | {"mirror.rate_bytes_per_s": 64 << 10}
     with new_node(tmp_path / "a", slow) as source, new_node(tmp_path / "b") as mirror:
@@ -171,7 +171,10 @@ def test_a_mirror_loads_before_it_serves_recovers_from_a_gap_and_refuses_a_resto
         needed = {path.name for path in log.glob("wal-*")}
         while needed & {path.name for path in live.files(log, "**/wal-*")}:
             one.set("large", rng.randbytes(1 << 20))
-        assert is_equal(source, mirror.start()) and mirror.find_log("too far behind.*rolled back")
+        assert "--discard" in verb("mirror", "wait", "--timeout", 120, *at(mirror.start()), fails=True)
+        assert status(mirror)["state"] == "behind" and other.exists("key:1"), "a gap may hide a rollback"
+        verb("mirror", "follow", *line[1:], "--discard", *at(mirror))
+        assert is_equal(source, mirror)
 
         verb("backup", tmp_path / "backup", *at(source))
         source.stop()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from tools.support.cluster import LocalCluster, down, run_verb
+from tools.support.cluster import Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 
 WAIT_S = "300"
@@ -34,8 +34,16 @@ class LocalMirror:
             down(self.node)
 
     def verify(self) -> str:
-        """Waits until the mirror has caught up, and returns the verdict. Raises Failed unless all rows are equal."""
-        self._run("wait")
+        """Waits until the mirror has caught up, and returns the verdict. Raises Failed unless all rows are equal.
+        A source whose number of workers has changed lacks the log, so the mirror is then told to copy it again."""
+        try:
+            self._run("wait")
+        except Failed as error:
+            if "mirror: behind" not in str(error):
+                raise
+            source = run_verb("mirror", "token", "--data-dir", str(self._source.data_dir(1))).split()[3:]
+            run_verb("mirror", "follow", *source, "--discard", "--data-dir", str(self.node.data_dir(1)))
+            self._run("wait")
         return self._run("verify")
 
     def _run(self, verb: str) -> str:

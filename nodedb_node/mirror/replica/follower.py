@@ -1,7 +1,8 @@
 """Follows a source, on the node that leads the mirror's group 0. Does I/O: it waits, and reads the clock.
 
 Invariant: whenever the mirror serves reads, its rows are a state that the source has had. Each round is one transaction
-with the bookmark, so a run may end anywhere. Rows that can be read are replaced only by a copy that is complete.
+with the bookmark, so a run may end anywhere. Rows that can be read are replaced only on an operator's order, and only
+by a copy that is complete.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ from nodedb_node.native.store import FENCE_LOADING
 SAVE_S = 10.0  # an idle mirror stores its progress this often
 ANSWER_S = 2.0  # without any answer for so long, the mirror is disconnected
 ADVICE = "nodedb-node mirror follow with --discard copies it again, and nodedb-node mirror promote keeps this data"
-UNPROVEN = (
-    "the missing log also hides whether the source was rolled back: if it was, the new copy replaces writes that only "
-    "this mirror has, and nodedb-node mirror promote --force keeps them"
+BEHIND = (
+    "the source no longer has the log that would show that it has all writes of this mirror: nodedb-node mirror follow "
+    "with --discard copies it again, and nodedb-node mirror promote --force keeps this data"
 )
 
 
@@ -48,6 +49,7 @@ class SourceFollower:
         self._peers: SourceClusterClient | None = None
         self._answered_s, self._is_admitted = time.monotonic(), False
         self._doing, self._has_diverged = "following", False
+        self._is_behind = False  # a gap in the source's log may hide a rollback, so the rows may be the only copy
         self._saved, self._saved_s = SavedProgress(), 0.0
         self._copying: MergeBookmark | None = None
         self._users: dict[bytes, bytes] | None = None  # the source's ACL users, until they are applied here
@@ -58,8 +60,9 @@ class SourceFollower:
         self.verification: MirrorVerifier | None = None  # the running `mirror verify`, if any
 
     def status(self) -> MirrorStatus:
-        stream, state, now_s = self._stream, "diverged" if self._has_diverged else self._doing, time.monotonic()
-        problem = self.failure or (stream.problem if stream else "") or (UNPROVEN if state == "behind" else "")
+        state = "diverged" if self._has_diverged else "behind" if self._is_behind else self._doing
+        stream, now_s = self._stream, time.monotonic()
+        problem = self.failure or (stream.problem if stream else "")
         lag_ms = max(0, wall_ms() - self._saved.synced_ms) if self._saved.synced_ms else None
         lag_ms = int((now_s - self.synced_s) * 1000) if self.synced_s else lag_ms
         is_cut_off = state == "following" and stream and stream.problems and (lag_ms or 0) > SILENT_S * 1000
@@ -148,7 +151,10 @@ class SourceFollower:
             except LogGap as error:
                 if self._saved.rolled_back:
                     raise LogsDiverged("the source was rolled back, and lacks writes that this mirror has") from error
-                log.warning(f"the mirror is too far behind, and fetches a new copy; {UNPROVEN}", why=error)
+                if self._saved.mark is not None and self._saved.mark.ready:
+                    self._is_behind = True
+                    raise Refused(BEHIND) from error
+                log.warning("the source has deleted log that the copy needs, so the copy begins again", why=error)
                 mark, is_loading = None, await self._fence.state() == FENCE_LOADING
                 stream.stop_following()
 
@@ -173,6 +179,8 @@ class SourceFollower:
             if not (units or complete or mark.ended_for) and (self._has_diverged or self._saved.rolled_back):
                 self._has_diverged = True  # stay diverged until the source's log proves to continue the mirror's
                 continue
+            if not (units or complete or mark.ended_for) and self._is_behind:
+                continue
             saved = self._progress_at(mark, complete)
             moved = stream.passed != {group: at.index for group, at in mark.groups.items()}
             is_due = time.monotonic() > self._saved_s + SAVE_S and (moved or saved.synced_ms > self._saved.synced_ms)
@@ -185,7 +193,7 @@ class SourceFollower:
                 await self._fence.set(b"ready")
                 is_loading, self._doing, self._copying = False, "following", None
                 log.info("the mirror has a complete copy, and serves reads")
-            self._saved, self.failure, self._has_diverged = saved, "", False
+            self._saved, self.failure, self._has_diverged, self._is_behind = saved, "", False, False
             self.synced_s = complete.sent_s if complete and mark.ready else self.synced_s
         if mark.ended_for != self.upstream.access.id or not mark.ready:
             raise LogsDiverged("the source has become a mirror of another cluster")
@@ -209,7 +217,7 @@ class SourceFollower:
     # ---- replacing the rows of a mirror that serves reads ----
 
     async def _fetch_copy(self, stream: ReplicationStream) -> LocalCopy:
-        self._doing, self.failure = "behind" if self._saved.mark else "copying", ""
+        self._doing, self.failure = "copying", ""
         self._has_diverged = False
         await asyncio.to_thread(remove_local_copies, self._node.boot)
         local = LocalCopy(self._node.boot)
