@@ -39,6 +39,7 @@ def open_object_store(url: str, *, create: bool = True, upload_s: float = 0.0) -
     once = timedelta(seconds=REQUEST_S / 2)
     return from_url(
         url,
+        config={"disable_bulk_delete": True},  # Google's and Alibaba's stores lack DeleteObjects
         client_options={
             "timeout": timedelta(seconds=upload_s or DOWNLOAD_S),
             "read_timeout": timedelta(seconds=upload_s) or once,

@@ -34,11 +34,16 @@ class Bucket(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
+    def do_DELETE(self):
+        self.server.deleted.append(self.path.rpartition("/")[2])
+        self.send_response(204)
+        self.end_headers()
+
 
 @pytest.fixture
 def bucket(monkeypatch):
     with ThreadingHTTPServer(("127.0.0.1", 0), Bucket) as server:
-        server.refusal, server.delay_s = "", 0
+        server.refusal, server.delay_s, server.deleted = "", 0, []
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             monkeypatch.delenv(name)
         keys = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
@@ -85,3 +90,8 @@ def test_plain_http_is_allowed_unless_it_is_forbidden(bucket, monkeypatch):
 def test_a_store_that_ignores_conditions_is_refused(bucket):
     with pytest.raises(Refused, match="If-None-Match"):
         archiving._refuse_overwriting_store(ArchiveStorage(URL, create=True), ArchiveOwner(("a",)))
+
+
+def test_objects_are_deleted_in_a_store_without_bulk_deletion(bucket):
+    ArchiveStorage(URL, create=True).delete(["one", "two"])
+    assert sorted(bucket.deleted) == ["one", "two"]
