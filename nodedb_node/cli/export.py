@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import gzip
 import os
+import shutil
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import IO, cast
@@ -79,7 +80,7 @@ def _export_query(query: str, out: str, to_node: Callable[[], Connection], raw: 
         raise StartError(ExitCode.UNAVAILABLE, f"nothing was exported: {error.strerror or error}") from error
     except OSError as error:
         raise StartError(ExitCode.CANT_CREATE, f"{out}: cannot be written: {error.strerror or error}") from error
-    note = f"; {guarded} cells that look like formulas begin with an apostrophe (see --raw)" if guarded else ""
+    note = f"; {guarded} cells have an apostrophe before text that looks like a formula (see --raw)" if guarded else ""
     click.echo(f"{pluralize(result.count, 'row')} in {out}{note}", err=True)
 
 
@@ -93,6 +94,8 @@ def _create_atomically(path: Path) -> Iterator[IO[bytes]]:
                     yield cast(IO[bytes], zipped)
             else:
                 yield file
+        with suppress(FileNotFoundError):
+            shutil.copymode(path, partial)
         partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)

@@ -10,6 +10,7 @@ import click
 from nodedb_node import __version__
 from nodedb_node.config_sources import ConfigError
 from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host import privacy
 
 VERBS = {
     "start": "Start a node in the foreground.",
@@ -68,6 +69,8 @@ def cli() -> None:
 
 
 def main() -> int:
+    privacy.hide_secret_arguments()
+    privacy.make_new_files_private()
     try:
         result = cli.main(prog_name="nodedb-node", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:

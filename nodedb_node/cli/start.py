@@ -2,6 +2,7 @@
 
 import os
 import time
+from typing import TextIO
 
 import click
 from msgspec.structs import replace
@@ -30,12 +31,22 @@ from nodedb_node.supervisor.run import run
 @click.option("--zone", metavar="NAME", help="Rack or availability zone. A key's replicas go to different zones.")
 @click.option("--mirror", metavar="HOST:PORT", help="Become a read-only mirror of the cluster of this node.")
 @click.option("--token", metavar="TOKEN", help="From nodedb-node token create, or from nodedb-node mirror token.")
+@click.option("--token-file", type=click.File(), metavar="FILE", help="A file with that token; - is standard input.")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error (default info).")
 def command(
-    config_file: str | None, join: str | None, mirror: str | None, token: str | None, **options: str | None
+    config_file: str | None,
+    join: str | None,
+    mirror: str | None,
+    token: str | None,
+    token_file: TextIO | None,
+    **options: str | None,
 ) -> int:
     """Start a node in the foreground. SIGTERM or Ctrl-C stops it gracefully; each further signal cuts a wait short."""
     started_us = time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
+    if token_file is not None:
+        if token is not None:
+            raise click.UsageError("give --token or --token-file, not both")
+        token = token_file.readline().strip()
     config = load_config(config_file, settings_from_flags(options))
     log.setup("supervisor", config.log.level, config.log.format)
     for name in unknown_env_variables(os.environ):
