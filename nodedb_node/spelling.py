@@ -4,7 +4,7 @@ Invariant: a text is converted only if its meaning is unambiguous. Otherwise it 
 Pure.
 """
 
-import codecs
+import json
 import re
 from collections.abc import Sequence
 from typing import Any, Literal, get_args, get_origin
@@ -30,7 +30,6 @@ CORES = re.compile(r"\d{1,5}(-\d{1,5})?(\s*,\s*\d{1,5}(-\d{1,5})?)*|")
 LABEL = r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?"
 HOST_NAME = re.compile(rf"(?=.{{1,253}}$){LABEL}(\.{LABEL})*\.?", re.IGNORECASE)
 IPV4 = re.compile(r"[\d.]+")
-MARKS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 
 
 def is_address(host: str) -> bool:
@@ -51,12 +50,8 @@ def is_host(text: str) -> bool:
 
 
 def as_utf8(raw: bytes) -> bytes:
-    """The bytes of a text file without the mark that some editors begin it with; UTF-16 with a mark becomes UTF-8.
-    Raises UnicodeDecodeError."""
-    for mark, encoding in MARKS:
-        if raw.startswith(mark):
-            return raw[len(mark) :].decode(encoding).encode()
-    return raw
+    """Converts a text file in any form of Unicode to UTF-8 without a byte order mark. Raises UnicodeDecodeError."""
+    return raw.decode(json.detect_encoding(raw)).encode()
 
 
 def convert_setting(value: object, types: Sequence[Any], unit: str) -> object:

@@ -43,7 +43,7 @@ PROGRESS_S = 0.5
 @click.option("--stored-results", is_flag=True, help="Workbook: accept results of formulas that may be placeholders.")
 @click.option("--rows-in", metavar="PATH", help="JSON: the array with the rows inside an object, such as data.items.")
 @click.option("--binary", type=click.Choice(["hex", "base64"]), help="Parquet: how to store binary values as text.")
-@click.option("--encoding", metavar="NAME", help="CSV, JSON: such as windows-1251 (default: detected).")
+@click.option("--encoding", metavar="NAME", help="CSV, JSON: such as windows-1252 (default: Unicode).")
 @click.option("--separator", metavar="CHAR", help="CSV: the character between cells (default: detected).")
 @click.option("--quotes", type=click.Choice(["yes", "no"]), help="CSV: whether double quotes enclose cells.")
 @click.option("--header", metavar="LINE", type=click.IntRange(1, 10_000), help="CSV: the header's line.")

@@ -17,5 +17,8 @@ def derive_key_from_secret_file(path: str) -> bytes:
         return forming.derive_key_from_secret(spelling.as_utf8(raw))
     except OSError as error:
         raise StartError(ExitCode.NO_INPUT, f"[peers] secret_file {path} cannot be read: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        line = f"[peers] secret_file {path} is not Unicode text: create one with openssl rand -hex 32"
+        raise StartError(ExitCode.CONFIG, line) from error
     except ValueError as error:
         raise StartError(ExitCode.CONFIG, f"[peers] secret_file {path}: {error}") from error

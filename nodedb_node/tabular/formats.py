@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from dataclasses import replace
 from functools import partial
@@ -13,7 +14,7 @@ from nodedb_node.tabular.csv_source import CsvFile
 from nodedb_node.tabular.grid import GridSource, ParseHints
 from nodedb_node.tabular.json_source import JsonSource, array_elements, find_rows_path, numbered_lines
 from nodedb_node.tabular.rows import FileError, RowSource, quote_value
-from nodedb_node.tabular.source_file import WINDOWS, SourceFile
+from nodedb_node.tabular.source_file import SourceFile
 from nodedb_node.tabular.spellings import COMMA
 
 JSON_ENDINGS = (".json", ".jsonl", ".ndjson")
@@ -43,11 +44,9 @@ def open_source(
         from nodedb_node.tabular.parquet import ParquetSource
 
         return ParquetSource(file, hints.binary)
-    used = encoding or file.detect_encoding()
+    used = encoding or json.detect_encoding(file.head)
     source = _open_text_source(file, hints, used)
     source.dialect += f", encoding {used}"
-    if used == WINDOWS and not encoding:
-        source.notes.append("the file is not UTF-8 and was read as Windows-1252; --encoding names another encoding")
     return source
 
 

@@ -1,8 +1,7 @@
-"""Opens an input file, which may be gzipped, and finds its text encoding. Does I/O: it reads the file."""
+"""Opens an input file, which may be gzipped, and decodes its text. Does I/O: it reads the file."""
 
 from __future__ import annotations
 
-import codecs
 import gzip
 import io
 import os
@@ -17,19 +16,7 @@ from nodedb_node.tabular.rows import FileError
 
 CHUNK_BYTES = 1 << 20
 LINE_MAX = 16 << 20  # the most characters in a line; a command cannot be larger
-WINDOWS = "windows-1252"
-MARKS = [
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-]
 _UNDECODED = re.compile("[\udc80-\udcff]")
-# In Western text, bytes above 127 come singly or in pairs, and these ones do not occur beside letters.
-_NOT_WESTERN = re.compile(
-    rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[a-z][\x82-\x84\x86-\x8e\x95\x98\x9f\xa1-\xa8\xac\xaf\xb1\xb6\xb8\xbc-\xbe]"
-    rb"|[a-z][\xb3\xb9\xbf\xc0-\xde][a-z\xe0-\xff]|[\xc2-\xdf][\x80-\x90\x9a-\xbf]"
-)
 
 
 class SourceFile:
@@ -88,24 +75,9 @@ class SourceFile:
             except UnicodeError:
                 raise FileError(_encoding_error_message("its text", encoding)) from None
 
-    def detect_encoding(self) -> str:
-        """Returns UTF-8, unless the file shows that it is UTF-16, UTF-32 or Western text from Windows."""
-        if marked := next((name for mark, name in MARKS if self.head.startswith(mark)), None):
-            return marked
-        for name, high_bytes in (("utf-16-le", self.head[1::2]), ("utf-16-be", self.head[::2])):
-            if 2 * high_bytes.count(0) > len(high_bytes):
-                return name
-        utf8, is_utf8 = codecs.getincrementaldecoder("utf-8")(), True
-        with self.open_binary() as file:
-            while chunk := file.read(CHUNK_BYTES):
-                if not chunk.isascii() and _NOT_WESTERN.search(chunk):
-                    return "utf-8"
-                try:
-                    utf8.decode(chunk)
-                except UnicodeDecodeError:
-                    is_utf8 = False
-        return "utf-8" if is_utf8 else WINDOWS
-
 
 def _encoding_error_message(where: str, encoding: str) -> str:
-    return f"{where} is not {encoding.upper()}: name the file's encoding, as in --encoding windows-1251"
+    return (
+        f"{where} is not {encoding.upper().removesuffix('-SIG')}: save the file as UTF-8, "
+        "or name its code page, as in --encoding windows-1252"
+    )

@@ -78,7 +78,8 @@ def written(rng, columns, rows):
         "text": tuple(name for name, kind in columns.items() if kind in ("text", "code")),
     }
     name = "a.tsv" if separator == "\t" and rng.random() < 0.5 else "a.csv"
-    return name, text.getvalue().encode(rng.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"])), options
+    options["encoding"] = rng.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+    return name, text.getvalue().encode(options["encoding"]), options
 
 
 def values(found):
