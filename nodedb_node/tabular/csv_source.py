@@ -44,6 +44,10 @@ class _SeparatorTrial(NamedTuple):
         return all(cell[0] == " " for cell in self.header[1:] if cell)
 
 
+def _hide_quoted_separators(text: str) -> str:
+    return _QUOTED.sub(lambda quoted: quoted[0].translate(_HIDDEN), text)
+
+
 def _format_separator_flag(separator: str) -> str:
     return f"--separator {separator!r}"
 
@@ -63,7 +67,7 @@ class CsvFile:
         self._start = max(self._first, hints.header)
         self._head = "".join(head[self._start - 1 :])
         if hints.quotes is not False:
-            self._head = _QUOTED.sub(lambda quoted: quoted[0].translate(_HIDDEN), self._head)
+            self._head = _hide_quoted_separators(self._head)
         self._separator = hints.separator or (declared[1] if declared else self._detect_separator(named_tsv))
         self._spaced = self._has_space_after_separator()
         self.point_is_usual = self._separator in (",", ONE_COLUMN)
@@ -71,7 +75,7 @@ class CsvFile:
         parts += ["spaces after it are left out"] * self._spaced
         parts += ["quotes are text" if hints.quotes is False else "quotes enclose cells"]
         self.dialect = ", ".join(parts)
-        if hints.quotes is None and self._separator in OFTEN_UNQUOTED and any('"' in line for line in lines()):
+        if hints.quotes is None and self._separator != ONE_COLUMN and any('"' in line for line in lines()):
             self._reject_ambiguous_quotes()
 
     def records(self, first: int, with_empty: bool = False) -> Iterator[Record]:
@@ -163,14 +167,24 @@ class CsvFile:
         for line, cells in self._split_records(
             record_raw_lines(), self._start, self._separator, self._spaced, strict=True
         ):
-            widths = [one.count(self._separator) + 1 for one in raw if one.strip()]
-            if len(widths) > 1 and len(set(widths)) == 1 and any(self._separator in cell for cell in cells):
+            if len(raw) > 1 and (joined := self._count_joined_rows(raw, cells)):
                 raise FileError(
-                    f"line {line}: a quote joins {len(widths)} lines that each look like a row: "
+                    f"line {line}: a quote joins {joined} lines that each look like a row: "
                     "add --quotes no if quotes are ordinary text, or --quotes yes if they enclose cells"
                 )
             if not removed and "".join(raw).count('"') > "".join(cells).count('"'):
                 removed = line
             raw.clear()
-        if removed:
+        if removed and self._separator in OFTEN_UNQUOTED:
             self.notes.append(f"quotes around cells were removed, first in line {removed}; --quotes no keeps them")
+
+    def _count_joined_rows(self, lines: list[str], cells: list[str]) -> int:
+        """Returns the number of a record's lines if each could be a row of its own, and otherwise 0."""
+        lines = [line for line in lines if line.strip()]
+        if len(lines) < 2 or not any(self._separator in cell for cell in cells):
+            return 0
+        widths = {line.count(self._separator) + 1 for line in lines}
+        if self._separator in OFTEN_UNQUOTED and len(widths) == 1:
+            return len(lines)
+        quoted_widths = {_hide_quoted_separators(line).count(self._separator) + 1 for line in lines}
+        return len(lines) if {len(cells)} in (widths, quoted_widths) else 0

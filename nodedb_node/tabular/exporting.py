@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import IO, Any
 
-from nodedb_node.client import Busy, Connection, Refused, command, retry_while_busy
+from nodedb_node.client import Busy, Connection, command, retry_while_busy
 from nodedb_node.tabular import rows
 from nodedb_node.tabular.loading import run_sql
 from nodedb_node.tabular.rows import FileError, quote_value, row_to_json_document
@@ -25,7 +25,10 @@ PAGE_ROWS = 10_000
 _NOT_SCALAR = re.compile(r".*\]|(STRUCT|MAP|UNION|INTERVAL|BIT|VARIANT|GEOMETRY)\b.*", re.DOTALL)
 _NUMERIC = re.compile(r"U?(TINY|SMALL|BIG|HUGE)INT|U?INTEGER|FLOAT|DOUBLE|DECIMAL.*")
 # Spreadsheets run a cell that begins with one of these signs, unless it is a plain negative number.
-_FORMULA = re.compile(r"(?!-\d+(\.\d+)?\Z)(\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r])")
+_SIGN = r"[=+\-@\uff1d\uff0b\uff0d\uff20]"
+_FORMULA = re.compile(rf"\A(?!-\d+(\.\d+)?\Z)(?=\s*{_SIGN}|[\t\r])")
+# One that splits a CSV file at semicolons or tabs ignores its quotes, so there a cell can begin inside a text.
+_FORMULA_IN_CSV = re.compile(rf'{_FORMULA.pattern}|(?<=[;\t\r\n])(?=(?:"|[^\S\t\r\n])*{_SIGN})')
 
 
 class QueryResult:
@@ -52,12 +55,7 @@ class QueryResult:
 
     def _first_page(self) -> list[Any]:
         self._cursor = f"export_{secrets.token_hex(8)}"
-        try:
-            run_sql(self._connection, f"DECLARE {self._cursor} CURSOR FOR {self._query}")
-        except Refused as error:
-            if "DECLARE is not supported" not in str(error):
-                raise
-            return list(run_sql(self._connection, self._query))  # an older node gives the whole result at once
+        run_sql(self._connection, f"DECLARE {self._cursor} CURSOR FOR {self._query}")
         return self._next_page()
 
     def _next_page(self) -> list[Any]:
@@ -101,14 +99,15 @@ def _decode_text(name: str, value: bytes) -> str:
 def write_csv(file: IO[bytes], columns: dict[str, str], result: Iterator[Values], separator: str, raw: bool) -> int:
     """Writes the rows as CSV. Returns the number of cells that got an apostrophe, so that spreadsheets do not run
     them."""
-    guarded = 0
+    guarded, formula = 0, _FORMULA if separator == "\t" else _FORMULA_IN_CSV
 
     def escape_formula(text: str, is_number: bool = False) -> str:
         nonlocal guarded
-        if raw or is_number or not _FORMULA.match(text):
+        if raw or is_number:
             return text
-        guarded += 1
-        return "'" + text
+        text, apostrophes = formula.subn("'", text)
+        guarded += apostrophes > 0
+        return text
 
     numbers = {name: bool(_NUMERIC.fullmatch(kind)) for name, kind in columns.items()}
     text = io.TextIOWrapper(file, "utf-8", newline="")

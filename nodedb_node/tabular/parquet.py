@@ -21,7 +21,10 @@ from nodedb_node.tabular.source_file import SourceFile
 READ_ROWS = 1024
 GROUP_ROWS, GROUP_BYTES = 65_536, 32 << 20
 DIGITS_MAX = 38
-_SQL_TIME = r"^\d{4}-\d\d-\d\d( \d\d:\d\d:\d\d(\.\d{1,6}0*)?(Z|[+-]\d{4})?)?$"  # times that SQL can hold
+# Times that SQL can hold.
+_SQL_TIME = r"^(\d{4}-\d\d-\d\d( \d\d:\d\d:\d\d(\.\d{1,6}0*)?(Z|[+-]\d{4})?)?|-?infinity)$"
+_OUT_OF_RANGE = "<value out of range: "  # Arrow spells a time beyond the year 32767 so, with its stored number
+_INFINITE = rf"{_OUT_OF_RANGE}(-?)({2**31 - 1}|{2**63 - 1})>"
 _NANOSECONDS = r"(:\d\d\.\d{6})\d{3}"
 _BINARY_SPELLINGS: dict[str, Callable[[bytes], str]] = {  # by the value of --binary
     "": bytes.decode,
@@ -91,9 +94,35 @@ def _as_json(value: Any, spell: Callable[[bytes], str]) -> Any:
     return spell(value) if isinstance(value, bytes) else None if value is None else str(value)
 
 
+def _fields_within(field: pa.Field) -> Iterator[pa.Field]:
+    """Yields the field, and those nested in it."""
+    yield field
+    for number in range(field.type.num_fields):
+        yield from _fields_within(field.type.field(number))
+
+
+def _reject_coded_numbers(column: pa.Field) -> None:
+    """Raises FileError if the column's integers stand for something else, as those of a period of pandas do."""
+    for field in _fields_within(column):
+        if isinstance(field.type, pa.BaseExtensionType):
+            extension, storage = field.type.extension_name, field.type.storage_type
+        else:  # Arrow knows a library's types only once that is imported
+            extension, storage = (field.metadata or {}).get(b"ARROW:extension:name", b"").decode(), field.type
+        if extension not in ("", "arrow.bool8") and pa.types.is_integer(storage):
+            line = f"column {quote_value(column.name)} has the type {quote_value(extension)}, stored as numbers"
+            raise FileError(f"{line}: convert it to times or text first, as with astype(str) in pandas")
+
+
+def _spell_infinite_times(name: str, texts: pa.Array) -> pa.Array:
+    """Replaces Arrow's placeholder for an infinite time. Raises FileError for other times that it cannot spell."""
+    texts = pc.replace_substring_regex(texts, _INFINITE, r"\1infinity")
+    if pc.any(pc.match_substring(texts, _OUT_OF_RANGE)).as_py():
+        raise FileError(f"column {quote_value(name)} has a time beyond the year 32767: convert it to text first")
+    return texts
+
+
 def _column_as_text(name: str, column: pa.Array, spell: Callable[[bytes], str]) -> pa.Array:
-    """Converts a column to strings. Arrow spells a time beyond the year 32767 as "<value out of range: N>", with its
-    stored number."""
+    """Converts a column to strings."""
     try:
         if isinstance(column.type, pa.UuidType):
             values = [value and str(uuid.UUID(bytes=value)) for value in column.storage.to_pylist()]
@@ -106,6 +135,10 @@ def _column_as_text(name: str, column: pa.Array, spell: Callable[[bytes], str]) 
         elif pa.types.is_nested(column.type):
             nested = column.cast(_with_text_leaves(column.type)).to_pylist()
             values = [None if value is None else _ENCODER.encode(_as_json(value, spell)) for value in nested]
+            if any(pa.types.is_temporal(field.type) for field in _fields_within(pa.field(name, column.type))):
+                return _spell_infinite_times(name, pa.array(values, pa.large_string()))
+        elif pa.types.is_temporal(column.type):
+            return _spell_infinite_times(name, column.cast(pa.large_string()))
         else:
             return column.cast(pa.large_string())
         return pa.array(values, pa.large_string())
@@ -190,6 +223,7 @@ class ParquetSource:
         if len(self.columns) < len(schema):
             raise FileError("two columns have the same name: rename one")
         for field in schema:
+            _reject_coded_numbers(field)
             if pa.types.is_duration(field.type):
                 self.notes.append(f"column {quote_value(field.name)} holds durations, as numbers of {field.type.unit}")
 

@@ -1,5 +1,6 @@
 """Files as people save them give the rows of a clean file, or a message that names the line and the remedy."""
 
+import csv
 import datetime
 import decimal
 import gzip
@@ -15,6 +16,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from nodedb_node.tabular import source_file
+from nodedb_node.tabular.exporting import write_csv
 from nodedb_node.tabular.loading import column_names
 from nodedb_node.tabular.rows import FileError
 from tests.tabular.reading import Read
@@ -40,7 +42,7 @@ def read(tmp_path):
 VARIANTS = {
     "clean": CLEAN,
     "gzip": gzip.compress(CLEAN.encode()),
-    **{name: CLEAN.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252")},
+    **{name: CLEAN.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")},
     "crlf": CLEAN.replace("\n", "\r\n"),
     "cr": CLEAN.replace("\n", "\r"),
     "mixed line ends": CLEAN.replace("\n", "\r\n", 2).rstrip(),
@@ -121,6 +123,10 @@ def test_bad_rows_have_their_lines(read):
         ("number,a\n1,2\n", "--key: there is no column 'id'"),
         ('id,a\n1,b\n2,"open\n3,c\n', "line 3: a quote is not closed"),
         ("id,name\n1,Михаил\n".encode("cp1251"), "line 2 is not UTF-8: .* --encoding"),
+        (CLEAN.encode("cp1252"), "line 2 is not UTF-8: .* --encoding windows-1252"),
+        ('id,title,n\n1,"Blue Hours,4\n2,Low Tide,5\n3,Remix 12",6\n', "line 2: a quote joins 3 lines"),
+        ('id,by,title\n1,"Doe, J","Dusk\n2,Roe,Remix 12"\n', "line 2: a quote joins 2 lines"),
+        ('id;maker;part\n1;Norra;bolt\n2;";nut\n3;";washer\n', "line 3: a quote joins 2 lines"),
         ("id,name\n1,Wałęsa\n".encode("cp1250"), "line 2 is not UTF-8"),
         ("id,name\n1,Müller\n".encode("cp850"), "line 2 is not UTF-8"),
         ("id,name\n1,Zoë\n2,".encode() + b"\xe9\n", "line 3 is not UTF-8"),
@@ -550,3 +556,40 @@ def test_the_header_rows_of_a_pivot_table_are_no_data(read, pivot, names, as_wor
 )
 def test_rows_with_missing_values_are_no_header(read, text):
     assert len(read(text, key=None).rows) == 3
+
+
+def test_a_cell_of_several_lines_may_hold_separators(read):
+    rows = read('id,address,n\n1,"Main St 5\nSpringfield, IL",4\n').rows
+    assert rows == {"1": '{"id":1,"address":"Main St 5\\nSpringfield, IL","n":4}'}
+
+
+def parquet_bytes(column, field=None):
+    file = io.BytesIO()
+    pq.write_table(pa.table([column], pa.schema([field or pa.field("x", column.type)])), file)
+    return file.getvalue()
+
+
+def test_infinite_times_of_parquet_stay_times(read):
+    days = pa.array([2**31 - 1, 1 - 2**31], pa.date32())
+    for column, kind in (days, "date"), (pa.array([2**63 - 1, 1 - 2**63], pa.timestamp("us")), "timestamp"):
+        table = read(parquet_bytes(column), key=None)
+        assert (list(table.rows.values()), table.columns) == (['{"x":"infinity"}', '{"x":"-infinity"}'], {"x": kind})
+    lists = pa.ListArray.from_arrays([0, 2], days)
+    assert read(parquet_bytes(lists), key=None).rows == {"1": '{"x":["infinity","-infinity"]}'}
+
+
+def test_times_of_parquet_that_would_become_numbers_are_refused(read):
+    with pytest.raises(FileError, match="'x' has a time beyond the year 32767"):
+        read(parquet_bytes(pa.array([2**30], pa.date32())), key=None)
+    period = {"ARROW:extension:name": "pandas.period", "ARROW:extension:metadata": '{"freq": "M"}'}
+    with pytest.raises(FileError, match=r"'x' has the type 'pandas\.period'"):
+        read(parquet_bytes(pa.array([674]), pa.field("x", pa.int64(), metadata=period)), key=None)
+
+
+def test_no_exported_text_becomes_a_formula_at_another_separator():
+    texts = ["=1", "Ann;=1+1;", 'a; "@b"', "one\n+2;", "a\t-b", "a;b, c-d"]
+    file = io.BytesIO()
+    assert write_csv(file, {"id": "INTEGER", "x": "VARCHAR"}, ([b"1", x.encode()] for x in texts), ",", False) == 5
+    for separator in ",;\t":
+        rows = csv.reader(io.StringIO(file.getvalue().decode(), newline=""), delimiter=separator)
+        assert not [cell for row in rows for cell in row if cell.lstrip(' "').startswith(tuple("=+-@"))]
