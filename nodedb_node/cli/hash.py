@@ -47,15 +47,12 @@ def compare_replica_hashes(config_file: str | None, data_dir: str | None, peers:
     us = NodeId(ids.node_id)
     credentials = load_node_credentials(path, config.peers.security == "insecure", ClusterId(ids.cluster_id), us)
 
-    async def compare_and_audit() -> tuple[dict[int, ReplicaComparison], dict[int, str], dict[int, AuditReply | None]]:
+    async def compare_and_audit() -> tuple[dict[int, ReplicaComparison], dict[int, str], dict[int, AuditReply]]:
         with closing(ReplicaComparer(cluster, us, credentials)) as survey:
             return await survey.compare(timeout), survey.silent, await survey.check_stored_rows(timeout)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        found, silent, audits = runner.run(compare_and_audit())
-    stored = {node: one for node, one in audits.items() if one is not None}
-    if older := sorted(audits.keys() - stored.keys()):
-        click.echo(f"node {_join_numbers(older)}: an older version, which does not read its stored rows", err=True)
+        found, silent, stored = runner.run(compare_and_audit())
     for line in format_replica_comparison(found, silent, cluster.count, stored):
         click.echo(line)
     if any(not verdict.equal for verdict in found.values()) or any(one.damage for one in stored.values()):

@@ -57,18 +57,13 @@ class StatusLine:
 
 
 def run_store_audit_and_wait(asked: AdminClient, kind: type[AuditStoredRows | AuditMirror]) -> AuditReply:
-    """Makes the node verify its stored rows, and waits for the result. For an older node it only prints a note."""
+    """Makes the node verify its stored rows, and waits for the result."""
     order, line = kind(secrets.token_hex(8)), StatusLine()
     try:
         while not (found := asked.send_request(order, AuditReply)).done:
             line.update(f"reading the stored rows: {found.share:.0%}")
             time.sleep(POLL_S)
         return found
-    except StartError as error:
-        if not str(error).startswith("invalid request"):
-            raise
-        click.echo("the stored rows were not read, because the node has an older version", err=True)
-        return AuditReply(done=True)
     finally:
         line.clear()
 

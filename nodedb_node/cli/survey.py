@@ -18,7 +18,7 @@ from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.hashes import Hashes, ReplicaComparison
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.orders import AuditReply
-from nodedb_node.rpc.status import AnyStatus, Unsupported
+from nodedb_node.rpc.status import AnyStatus
 from nodedb_node.transport.interface import Address, Answer, Full, Message, PeerDown, PeerUp, ReceivedMessage
 from nodedb_node.transport.quic import Credentials, open_cli_endpoint
 
@@ -66,19 +66,17 @@ class ReplicaComparer:
             await asyncio.sleep(AGAIN_S)
         return found
 
-    async def check_stored_rows(self, silent_s: float) -> dict[int, AuditReply | None]:
-        """Has each node that answered `compare` read its stored rows. None stands for a node of an older version."""
+    async def check_stored_rows(self, silent_s: float) -> dict[int, AuditReply]:
+        """Has each node that answered `compare` read its stored rows."""
         nodes, token = [node for node in self._cluster.nodes if node.number not in self.silent], secrets.token_hex(8)
         found = await asyncio.gather(*(self._check_rows_on_node(node, token, silent_s) for node in nodes))
         return {node.number: one for node, one in zip(nodes, found, strict=True)}
 
-    async def _check_rows_on_node(self, node: Node, token: str, silent_s: float) -> AuditReply | None:
+    async def _check_rows_on_node(self, node: Node, token: str, silent_s: float) -> AuditReply:
         self._hub.add_peer(NodeId(node.node_id), CONTROL, Address(node.host, node.peers))
         heard_s = time.monotonic()
         while True:
             answer = await self._send_request_to_process(node, CONTROL, Message(Type.AUDIT, token.encode()))
-            if isinstance(answer, Unsupported):
-                return None
             if isinstance(answer, Answer):
                 heard_s, found = time.monotonic(), msgspec.msgpack.decode(answer.body, type=AuditReply)
                 if found.done:
