@@ -39,7 +39,9 @@ LARGE_MAX = 64  # those, with the ones that wait or are being sent; further ones
 SERIES_MAX = 1_000_000  # of a query, which takes about 70 bytes of memory for each
 PAUSE_PER_STEP = 2  # while samples are written, a large read pauses so many times as long as it has worked
 SECONDS_MAX = 55.0  # Prometheus times out after a minute
-STALLED_S = 10.0  # a client that takes nothing for so long loses its response
+# A client that takes nothing for so long loses its response. Prometheus sends the reads of all of an expression's
+# selectors before it takes the first response.
+STALLED_S = 60.0
 RETRIES, RETRY_S = 50, 0.1
 TEMPORARY = (*NOT_APPLIED, "UNKNOWN", "SPLIT")
 REQUEST_BYTES_MAX = 1 << 20

@@ -9,8 +9,10 @@ from typing import Protocol
 from nodedb_node.admin import remoteread_wire as wire
 from nodedb_node.admin.spool import Spool, SpoolFull
 from nodedb_node.config import MIB
+from nodedb_node.native.kernels import crc32c
 
-FRAME_BYTES = 8 * MIB  # a longer series takes several frames; Prometheus accepts 50 MB
+# A longer series takes several frames. Prometheus counts each as a series of its own, and accepts 50 MB.
+FRAME_BYTES = 49_000_000
 ORDER_BYTES_MAX = 64 * MIB  # the memory for sorting the frames by their labels
 ORDER_ENTRY_BYTES = 200  # what a frame needs of that besides its labels
 
@@ -81,7 +83,8 @@ class SampleResponse:
 
 
 class ChunkResponse:
-    """A frame of compressed chunks for each series. The protocol wants them in the order of their labels."""
+    """A frame of compressed chunks for each series. The protocol wants them in the order of their labels. A frame's
+    head depends on its chunks, so it follows them in the spool."""
 
     def __init__(self, spool: Spool) -> None:
         self.headers: Mapping[str, str] = {
@@ -90,8 +93,9 @@ class ChunkResponse:
         self._spool = spool
         self._query_number = -1
         self._labels: Labels = {}
-        self._chunks = bytearray()
-        self._frames: list[tuple[int, bytes, int, int]] = []  # the query's number, the labels' key, offset and length
+        self._chunks_bytes = self._chunks_crc = 0  # of the present frame
+        # The query's number, the labels' key, the frame's offset, and the lengths of its rest and of its head.
+        self._frames: list[tuple[int, bytes, int, int, int]] = []
         self._order_bytes = 0
 
     def encode_page(self, counts: bytes, times: bytes, values: bytes) -> Iterator[bytes | bytearray]:
@@ -102,21 +106,24 @@ class ChunkResponse:
 
     def add_samples(self, labels: Labels, encoded: bytes | bytearray) -> None:
         self._labels = labels
-        self._chunks += encoded
-        if len(self._chunks) >= FRAME_BYTES:
+        self._spool.append(encoded)
+        self._chunks_bytes += len(encoded)
+        self._chunks_crc = crc32c(bytes(encoded), self._chunks_crc)
+        if self._chunks_bytes >= FRAME_BYTES:
             self.end_series()
 
     def end_series(self) -> None:
-        if not self._chunks:
+        if not self._chunks_bytes:
             return
-        frame = wire.encode_frame(self._query_number, wire.encode_labels(self._labels) + self._chunks)
+        labels, offset = wire.encode_labels(self._labels), len(self._spool) - self._chunks_bytes
+        head, tail = wire.encode_frame(self._query_number, labels, self._chunks_bytes, self._chunks_crc)
         key = wire.label_order_key(self._labels)
         self._order_bytes += ORDER_ENTRY_BYTES + len(key)
         if self._order_bytes > ORDER_BYTES_MAX:
             raise SpoolFull(f"{ORDER_BYTES_MAX >> 20} MiB of labels")
-        self._frames.append((self._query_number, key, len(self._spool), len(frame)))
-        self._spool.append(frame)
-        self._chunks.clear()
+        self._frames.append((self._query_number, key, offset, self._chunks_bytes + len(tail), len(head)))
+        self._spool.append(tail + head)
+        self._chunks_bytes = self._chunks_crc = 0
 
     def end_query(self) -> None:
         """Each frame names its query, so nothing marks the end."""
@@ -124,7 +131,8 @@ class ChunkResponse:
     def body(self) -> AsyncIterator[bytes]:
         """Frees the labels, since a slow client may take long."""
         self._frames.sort()
-        offsets = array("Q", [offset for _, _, offset, _ in self._frames])
-        lengths = array("Q", [length for _, _, _, length in self._frames])
+        numbers = array("I")
+        for _, _, offset, rest_bytes, head_bytes in self._frames:
+            numbers.extend((offset + rest_bytes, head_bytes, offset, rest_bytes))
         self._frames.clear()
-        return self._spool.pieces(zip(offsets, lengths, strict=True))
+        return self._spool.pieces(zip(numbers[::2], numbers[1::2], strict=True))

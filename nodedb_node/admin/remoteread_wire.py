@@ -246,10 +246,13 @@ def encode_chunks(counts: bytes, times: bytes, values: bytes) -> Iterator[bytes]
         at = end
 
 
-def encode_frame(query_number: int, series: bytes) -> bytes:
-    """Encodes a ChunkedReadResponse with its size and checksum. `series` has the labels and chunks of one series."""
-    message = _field_head(1, len(series)) + series + b"\x10" + varint(query_number)
-    return varint(len(message)) + crc32c(message).to_bytes(4) + message
+def encode_frame(query_number: int, labels: bytes, chunks_bytes: int, chunks_crc: int) -> tuple[bytes, bytes]:
+    """Returns what precedes and what follows a series' chunks in its frame, which is a ChunkedReadResponse with its
+    size and checksum."""
+    head, tail = _field_head(1, len(labels) + chunks_bytes) + labels, b"\x10" + varint(query_number)
+    zeros = bytes(chunks_bytes)  # a CRC is linear, so the chunks can be exchanged for zeros
+    crc = crc32c(tail, crc32c(zeros, crc32c(head)) ^ crc32c(zeros) ^ chunks_crc)
+    return varint(len(head) + chunks_bytes + len(tail)) + crc.to_bytes(4) + head, tail
 
 
 def label_order_key(labels: Mapping[bytes, bytes]) -> bytes:

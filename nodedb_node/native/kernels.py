@@ -32,6 +32,6 @@ def glob_matches(pattern: bytes, text: bytes) -> bool:
     return bool(lib.cmd_glob(pattern, len(pattern), text, len(text)))
 
 
-def crc32c(data: bytes) -> int:
-    """CRC-32C (csrc/base/crc32c.h)."""
-    return int(lib.nd_crc32c(0, data, len(data)))
+def crc32c(data: bytes, before: int = 0) -> int:
+    """CRC-32C (csrc/base/crc32c.h). `before` is the checksum of the bytes that precede `data`."""
+    return int(lib.nd_crc32c(before, data, len(data)))

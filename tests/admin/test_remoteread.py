@@ -9,8 +9,11 @@ import pytest
 import re2
 
 from nodedb_node.admin import remoteread, spool
+from nodedb_node.admin import remoteread_wire as wire
 from nodedb_node.admin.regex_values import values_of_regex
+from nodedb_node.admin.remoteread_responses import ChunkResponse
 from nodedb_node.admin.spool import Spool, SpoolFull, SpoolPlace
+from nodedb_node.native.kernels import crc32c
 
 
 @pytest.mark.parametrize(
@@ -120,3 +123,26 @@ def test_large_reads_wait_or_are_refused_and_leave_room_for_small_ones(tmp_path,
         assert len(building) == remoteread.LARGE_MAX
 
     asyncio.run(check())
+
+
+def test_a_long_series_is_one_frame_that_waits_in_the_file(tmp_path):
+    labels, chunks = {b"a": b"b"}, random.Random(1).randbytes(1 << 20)
+
+    async def respond():
+        with closing(Spool(lambda: SpoolPlace(str(tmp_path), -spool.SPARE_BYTES))) as stored:
+            response = ChunkResponse(stored)
+            response.begin_query()
+            for _ in range(10):
+                response.add_samples(labels, chunks)
+                await stored.spill()
+            assert stored.is_large
+            response.end_series()
+            return b"".join([piece async for piece in response.body()])
+
+    series = wire.encode_labels(labels) + 10 * chunks
+    message = b"\x0a" + wire.varint(len(series)) + series + b"\x10\0"
+    assert asyncio.run(respond()) == wire.varint(len(message)) + crc32c(message).to_bytes(4) + message
+
+
+def test_a_response_waits_for_as_long_as_another_may_take_to_build():
+    assert remoteread.STALLED_S > remoteread.SECONDS_MAX
