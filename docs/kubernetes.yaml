@@ -65,6 +65,9 @@ spec:
         - name: private-keys
           image: nodedb-node
           command: [sh, -ec, "[ ! -d /data/tls ] || chmod -R go= /data/tls"]
+          resources:  # without them the pod is not Guaranteed, and is among the first that a host short of memory kills
+            requests: {cpu: 100m, memory: 64Mi}
+            limits: {cpu: 100m, memory: 64Mi}
           volumeMounts:
             - {name: data, mountPath: /data}
       containers:
