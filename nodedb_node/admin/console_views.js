@@ -21,25 +21,49 @@ const views = (() => {
     return element;
   }
 
-  /** A value of a reply on one line. Bytes that are not UTF-8 are escaped as in redis-cli. */
-  function text(value) {
-    if (value === null) return "(nil)";
-    if (Array.isArray(value)) return `[${value.map(text).join(", ")}]`;
-    if (typeof value !== "object") return String(value);
-    if ("error" in value) return `(error) ${value.error}`;
-    if ("beginning" in value) return `${text(value.beginning)}… (${value.bytes} bytes)`;
-    const escaped = (digits) => (digits >= "20" && digits < "7f" ? String.fromCharCode(parseInt(digits, 16)) : `\\x${digits}`);
-    return value.hex.replace(/../g, escaped);
+  const ESCAPES = { "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\b": "\\b", "\x07": "\\a" };
+  const escapedByte = (byte) => `\\x${byte.toString(16).padStart(2, "0")}`;
+  const escaped = (character) => ESCAPES[character] ?? Array.from(new TextEncoder().encode(character), escapedByte).join("");
+  const fromHex = (hex, ascii) => hex.replace(/../g, (digits) => (digits < "80" ? ascii(String.fromCharCode(parseInt(digits, 16))) : `\\x${digits}`));
+  const visible = (string) => string.replace(/(?! )[\\\p{Cc}\p{Cf}\p{Z}]/gu, escaped);
+
+  /** A string of a reply as it is, apart from bytes that are not UTF-8. */
+  function plain(value) {
+    if (typeof value === "string") return value;
+    return "beginning" in value ? `${plain(value.beginning)}… (${value.bytes} bytes)` : fromHex(value.hex, String);
   }
 
-  const cut = (line, most) => (line.length > most ? `${line.slice(0, most)}… (${line.length} characters)` : line);
+  /** A value of a reply on one line. Invisible characters are escaped as in redis-cli, so no two strings look alike. */
+  function text(value, isQuoted = false) {
+    if (value === null) return "(nil)";
+    if (Array.isArray(value)) return `[${value.map((one) => text(one, typeof one === "string" && /[,[\]]/.test(one))).join(", ")}]`;
+    if (typeof value !== "object" && typeof value !== "string") return String(value);
+    if (value.shown !== undefined) return value.shown;
+    if (value.error !== undefined) return `(error) ${value.error}`;
+    if (value.beginning !== undefined) return `${text(value.beginning)}… (${value.bytes} bytes)`;
+    const line = typeof value === "string" ? visible(value) : fromHex(value.hex, visible);
+    return isQuoted || /^$|^[ "]| $|^\(nil\)$/.test(line) ? `"${line.replaceAll('"', '\\"')}"` : line;
+  }
+
+  /** As `text`, with a line break after each escaped one. */
+  const lines = (value) => text(value).replace(/\\./g, (escape) => (escape === "\\n" ? "\\n\n" : escape));
+
+  /** The first characters as a reader counts them, and an ellipsis if there are more. */
+  function shortened(line, most) {
+    if (line.length <= most) return line;
+    let count = 0;
+    for (const { index } of new Intl.Segmenter().segment(line)) if (count++ === most) return `${line.slice(0, index)}…`;
+    return line;
+  }
+
+  const cut = (line, most) => (shortened(line, most) === line ? line : `${shortened(line, most)} (${line.length} characters)`);
   const remark = (line) => made("p", "soft", line);
   const failure = (line) => made("p", "note bad", line);
   const chunks = (list, size) => Array.from({ length: list.length / size }, (_, at) => list.slice(at * size, (at + 1) * size));
 
   function table(columns, rows) {
-    const cell = (value) => (value === null ? made("td", "none", "null") : made("td", "", cut(text(value), CHARS_MAX)));
-    const head = made("thead", "", made("tr", "", ...columns.map((name) => made("th", "", text(name)))));
+    const cell = (value) => (value === null ? made("td", "none", "null") : made("td", "", cut(lines(value), CHARS_MAX)));
+    const head = made("thead", "", made("tr", "", ...columns.map((name) => made("th", "", name && text(name)))));
     const body = made("tbody", "", ...rows.slice(0, ROWS_MAX).map((row) => made("tr", "", ...row.map(cell))));
     const found = [made("div", "rows", made("table", "", head, body))];
     if (rows.length > ROWS_MAX) found.push(remark(`The first ${ROWS_MAX} of ${rows.length} rows are shown.`));
@@ -49,7 +73,7 @@ const views = (() => {
   /** Any reply. An array of equally long arrays is a table. */
   function reply(value) {
     if (value?.error) return [failure(value.error)];
-    if (!Array.isArray(value)) return [made("pre", "", text(value))];
+    if (!Array.isArray(value)) return [made("pre", "", lines(value))];
     if (!value.length) return [remark("(empty array)")];
     const regular = value.every((row) => Array.isArray(row) && row.length === value[0].length);
     const rows = value.map((row, at) => [at + 1, ...(regular ? row : [row])]);
@@ -68,13 +92,16 @@ const views = (() => {
     if (!points.length) return [];
     const range = (at) => points.reduce(([low, high], one) => [Math.min(low, one[at]), Math.max(high, one[at])], [Infinity, -Infinity]);
     const [[first, last], [low, high]] = [range(0), range(1)];
-    const [left, top, bottom] = [64, 10, 190];
+    const ticks = [...new Set([low, (low + high) / 2, high])];
+    const digits = high > low ? Math.ceil(Math.log10(Math.max(-low, high) / (high - low))) + 4 : 15; // to tell the ticks apart
+    const label = (value) => String(Number(value.toPrecision(Math.min(17, Math.max(4, digits)))));
+    const [left, top, bottom] = [12 + 8 * Math.max(...ticks.map((value) => label(value).length)), 10, 190];
     const x = (time) => left + (last > first ? (time - first) / (last - first) : 0.5) * (width - left - 6);
     const y = (value) => bottom - (high > low ? (value - low) / (high - low) : 0.5) * (bottom - top);
     const svg = drawn("svg", { class: "drawing", viewBox: `0 0 ${width} 212`, role: "img", "aria-label": "Line chart" });
-    for (const value of new Set([low, (low + high) / 2, high])) {
+    for (const value of ticks) {
       svg.append(drawn("line", { class: "rule", x1: left, x2: width, y1: y(value), y2: y(value) }));
-      svg.append(drawn("text", { x: left - 6, y: y(value) + 4, "text-anchor": "end" }, String(Number(value.toPrecision(5)))));
+      svg.append(drawn("text", { x: left - 6, y: y(value) + 4, "text-anchor": "end" }, label(value)));
     }
     svg.append(drawn("text", { x: width < 420 ? 0 : left, y: 208 }, utc(first)));
     svg.append(drawn("text", { x: width, y: 208, "text-anchor": "end" }, `${utc(last)} UTC`));
@@ -115,6 +142,19 @@ const views = (() => {
     return places;
   }
 
+  /** The path and the middle of an edge that bends so many steps to one side, to keep clear of parallel ones. */
+  function arc(a, b, steps) {
+    const share = (36 * steps) / (Math.hypot(b.x - a.x, b.y - a.y) || 1);
+    const [dx, dy] = [(a.y - b.y) * share, (b.x - a.x) * share];
+    const [x, y] = [(a.x + b.x) / 2 + dx, (a.y + b.y) / 2 + dy];
+    return { d: `M${a.x} ${a.y}Q${x + dx} ${y + dy} ${b.x} ${b.y}`, x, y };
+  }
+
+  function loop({ x, y }, rank) {
+    const size = 36 + 20 * rank;
+    return { d: `M${x} ${y}c${-size} ${-size} ${size} ${-size} 0 0`, x, y: y - 0.75 * size };
+  }
+
   /** Nodes are {id, label, name, details}, and edges {from, to, type, details}. */
   function graph(allNodes, allEdges, width) {
     if (!allNodes.length) return [];
@@ -127,22 +167,27 @@ const views = (() => {
     const tip = drawn("path", { class: "arrow", d: "M0 0L8 4L0 8z" });
     const marker = drawn("marker", { id: "tip", markerWidth: 8, markerHeight: 8, refX: 17, refY: 4, orient: "auto" }, tip);
     const svg = drawn("svg", { class: "drawing", viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": "Graph" }, marker);
+    const pairOf = (edge) => String([edge.from, edge.to].sort());
+    const parallel = new Map(edges.map((edge) => [pairOf(edge), []]));
+    for (const edge of edges) parallel.get(pairOf(edge)).push(edge);
     for (const edge of edges) {
       const [a, b] = [places.get(edge.from), places.get(edge.to)];
-      const d = a === b ? `M${a.x} ${a.y}c-40 -36 40 -36 0 0` : `M${a.x} ${a.y}L${b.x} ${b.y}`;
+      const siblings = parallel.get(pairOf(edge));
+      const rank = siblings.indexOf(edge);
+      const { d, x, y } = a === b ? loop(a, rank) : arc(a, b, (rank - (siblings.length - 1) / 2) * (edge.from < edge.to ? 1 : -1));
       svg.append(drawn("path", { class: "edge", d, "marker-end": "url(#tip)" }, drawn("title", {}, edge.details)));
-      const middle = { x: (a.x + b.x) / 2, y: (a.y + b.y) / 2 - (a === b ? 30 : 4), "text-anchor": "middle" };
+      const middle = { x, y: y - 4, "text-anchor": "middle" };
       if (edges.length <= 25) svg.append(drawn("text", middle, edge.type));
     }
     for (const node of nodes) {
       const { x, y } = places.get(node.id);
       const colour = `c${labels.indexOf(node.label) % COLOURS}`;
       svg.append(drawn("circle", { class: colour, cx: x, cy: y, r: 9 }, drawn("title", {}, node.details)));
-      if (nodes.length <= 60) svg.append(drawn("text", { class: "name", x, y: y + 23, "text-anchor": "middle" }, node.name.slice(0, 16)));
+      if (nodes.length <= 60) svg.append(drawn("text", { class: "name", x, y: y + 23, "text-anchor": "middle" }, shortened(node.name, 16)));
     }
     const left = allNodes.length > nodes.length ? [remark(`The first ${NODES_MAX} of ${allNodes.length} nodes are drawn.`)] : [];
     return [svg, legend(labels.map((label) => label || "no label")), ...left];
   }
 
-  return { made, text, remark, failure, chunks, table, reply, chart, graph, utc };
+  return { made, plain, text, remark, failure, chunks, table, reply, chart, graph, utc };
 })();

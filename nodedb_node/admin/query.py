@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import codecs
 import re
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from socket import socket
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta, Struct
@@ -31,8 +32,14 @@ UNCUT_BYTES_MAX = 17 << 20  # size limit of replies before truncation; the large
 COMMANDS_MAX = 1000
 REQUESTS_MAX = 4  # concurrent requests
 SAFE_INTEGER = 1 << 53  # JavaScript rounds larger integers
+REMEMBERED_IDS = 1000
 # These commands change the connection's protocol, or never stop replying.
 UNSUPPORTED = {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR", b"SYNC", b"PSYNC", b"HELLO", b"RESET", b"QUIT"}
+# These change only the connection, which ends with the request.
+CONNECTION_SETTINGS = {b"READONLY"} | {
+    b"CLIENT " + name for name in b"CACHING CAPA NO-EVICT NO-TOUCH REPLY SETINFO SETNAME TRACKING".split()
+}
+SQL_TRANSACTION_WORDS = ("BEGIN", "START", "SAVEPOINT", "ROLLBACK", "ABORT")
 SQL_PIECE = re.compile(r"[\s;]+|--[^\n\r]*|/\*|(\w+|.)")
 SQL_COMMENT_MARK = re.compile(r"/\*|\*/")
 STAYS_OPEN = "a transaction cannot stay open in the console"
@@ -52,6 +59,9 @@ class QueryRequest(Struct, frozen=True, forbid_unknown_fields=True):
     user: str = "default"
     password: str | None = None
     cut: Annotated[int, Meta(ge=1)] | None = None  # a string with more bytes becomes {"beginning": …, "bytes": …}
+    protocol: Literal[2, 3] = 2  # with RESP3, booleans differ from numbers
+    # A browser sends a request again by itself if a reused connection is cut, so one with a known id is refused.
+    id: Annotated[str, Meta(max_length=64)] = ""
 
 
 def _decode_truncated(data: bytes) -> str | HexBytes:
@@ -64,7 +74,11 @@ def _decode_truncated(data: bytes) -> str | HexBytes:
 
 def _reply_to_json(reply: Any, cut: int | None) -> Any:
     """Converts a reply to its JSON form."""
-    if isinstance(reply, list):
+    if isinstance(reply, dict):
+        reply = [part for pair in reply.items() for part in pair]
+    if isinstance(reply, float):
+        return repr(reply)
+    if isinstance(reply, list | set):
         return [_reply_to_json(one, cut) for one in reply]
     if isinstance(reply, ErrorReply):
         return {"error": str(reply)}
@@ -91,27 +105,36 @@ def _first_sql_keyword(statement: str) -> str:
 
 
 def _validate_commands(query: QueryRequest) -> list[list[bytes]]:
-    """Returns the query's commands as bytes. Raises Answer for commands that need a connection which outlives the
+    """Returns the query's commands as bytes. Raises HttpError for commands that need a connection which outlives the
     request."""
     commands = [
         [bytes.fromhex(w.hex) if isinstance(w, HexBytes) else w.encode() for w in one] for one in query.commands
     ]
-    begun = False
+    begun = watches = False
     for name, *arguments in commands:
         name = name.upper()
-        if name in UNSUPPORTED:
-            raise HttpError(400, f"{name.decode()} does not work in the console: use redis-cli")
-        if (
-            name == b"SQL"
-            and arguments
-            and _first_sql_keyword(arguments[0].decode(errors="replace")) in ("BEGIN", "START")
-        ):
-            raise HttpError(400, f"{STAYS_OPEN}: each SQL statement takes effect at once, and ROLLBACK undoes nothing")
+        _reject_lost_effect(name, arguments[0] if arguments else b"")
         if name in (b"MULTI", b"EXEC", b"DISCARD"):
             begun = name == b"MULTI"
-    if begun:
-        raise HttpError(400, f"{STAYS_OPEN}: send MULTI, its commands and EXEC together")
+        if name in (b"WATCH", b"UNWATCH", b"EXEC", b"DISCARD"):
+            watches = name == b"WATCH"
+    if begun or watches:
+        raise HttpError(400, f"{STAYS_OPEN}: send {'WATCH, ' * watches}MULTI, its commands and EXEC together")
     return commands
+
+
+def _reject_lost_effect(name: bytes, argument: bytes) -> None:
+    """Raises HttpError for a command whose effect would end with the request."""
+    full_name = b"CLIENT " + argument.upper() if name == b"CLIENT" else name
+    if name == b"AUTH":
+        raise HttpError(400, "AUTH would last only for this run: use Log in")
+    if name in UNSUPPORTED or full_name in CONNECTION_SETTINGS:
+        raise HttpError(400, f"{full_name.decode()} does not work in the console: use redis-cli")
+    keyword = _first_sql_keyword(argument.decode(errors="replace")) if name == b"SQL" else ""
+    if keyword in SQL_TRANSACTION_WORDS:
+        raise HttpError(400, f"{STAYS_OPEN}: each SQL statement takes effect at once, and ROLLBACK undoes nothing")
+    if keyword == "SET":
+        raise HttpError(400, "SET would have no effect, because each SQL statement has its own session: use psql")
 
 
 async def _parse_query(request: Request) -> QueryRequest:
@@ -133,6 +156,7 @@ class QueryEndpoint:
     def __init__(self, connect: Callable[[HttpLoginRequest], Awaitable[socket]], only_tls: bool) -> None:
         self._connect, self._only_tls = connect, only_tls
         self._running = 0
+        self._recent_ids = deque[str](maxlen=REMEMBERED_IDS)
 
     async def handle_request(self, request: Request) -> Response:
         """Runs the request's commands, and returns their replies as a JSON array."""
@@ -140,7 +164,12 @@ class QueryEndpoint:
         try:
             if self._running > REQUESTS_MAX:
                 raise HttpError(429, f"{REQUESTS_MAX} queries are running already: try again")
-            body = await self._run(request, await _parse_query(request))
+            query = await _parse_query(request)
+            if query.id in self._recent_ids:
+                raise HttpError(409, "the connection was cut, and the commands may have run: check before you repeat")
+            if query.id:
+                self._recent_ids.append(query.id)
+            body = await self._run(request, query)
             return Response(body, media_type="application/json", headers={"cache-control": "no-store"})
         except HttpError as answer:
             return answer.response()
@@ -170,6 +199,8 @@ class QueryEndpoint:
 def _run_and_encode(connection: Connection, query: QueryRequest, commands: list[list[bytes]]) -> bytes:
     if query.db and isinstance(selected := connection.values([(b"SELECT", b"%d" % query.db)])[0], ErrorReply):
         raise HttpError(400, str(selected))
+    if query.protocol == 3:
+        connection.values([(b"HELLO", b"3")])
     body = msgspec.json.encode(_reply_to_json(connection.values(commands), query.cut))
     if query.cut and len(body) > REPLY_BYTES_MAX:
         raise TooLong

@@ -65,6 +65,16 @@ class Tab:
         self.wait(f"Boolean({found})")
         self.value(f"{found}.click()")
 
+    def double_click(self, selector, between=lambda: None):
+        """Sends the events of a real mouse. `between` runs after the first click."""
+        box = self.value(f"document.querySelector({json.dumps(selector)}).getBoundingClientRect().toJSON()")
+        place = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2, "button": "left"}
+        for clicks in 1, 2:
+            for kind in "mousePressed", "mouseReleased":
+                self.call("Input.dispatchMouseEvent", type=kind, clickCount=clicks, **place)
+            if clicks == 1:
+                between()
+
     def screenshot(self, path):
         path.write_bytes(base64.b64decode(self.call("Page.captureScreenshot", captureBeyondViewport=True)["data"]))
 

@@ -1,8 +1,13 @@
 """The console of the admin page: who may send queries, and what a browser shows of their replies."""
 
 import os
+import select
 import signal
+import socket
+import socketserver
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import httpx
 import pytest
@@ -155,6 +160,171 @@ def test_queries_wait_in_order_while_the_node_is_busy(node, tab):
         finally:
             client.rpush("gate", *range(REQUESTS_MAX))
     assert result(tab).split()[-1] == "2" and client.get("order") == b"ab"
+
+
+def open_console(node, tab, port=None):
+    tab.open(f"http://127.0.0.1:{port or node.http_port}/console")
+    tab.wait("document.getElementById('declared').innerText.length > 0")
+
+
+def wait_for_text(tab, selector, text):
+    wait_for(lambda: text in tab.text(selector), f"{text} in {selector}", 90)
+
+
+def test_select_moves_the_selector_and_other_lasting_effects_are_refused(node, tab):
+    node.client(db=7).set("doomed", 1)
+    open_console(node, tab)
+    for text in "SELECT 7", "FLUSHDB":  # the second run begins before the first has its reply
+        tab.value(f"document.getElementById('text').value = {text!r}; document.getElementById('run').click()")
+    assert result(tab) == "OK" and node.client().exists("user:1") and not node.client(db=7).exists("doomed")
+    for text, db in ("MULTI\nSELECT 8\nDISCARD", "7"), ("MULTI\nSELECT 8\nEXEC", "8"), ("SELECT 16\nFLUSHDB", "8"):
+        shown = ask(tab, "Commands", text)
+        assert tab.value("document.getElementById('db').value") == db
+    assert "Nothing was run" in shown
+    assert "use Log in" in ask(tab, "Commands", "AUTH reader secret")
+    for command in "WATCH a", "HELLO 3", "client reply off", "READONLY", "SQL SET", "SQL ROLLBACK":
+        assert query(node, command).status_code == 400, command
+    assert query(node, "WATCH a", "MULTI", "EXEC", "CLIENT ID").status_code == 200
+
+
+def test_a_double_click_runs_a_query_once(node, tab):
+    open_console(node, tab)
+    tab.fill(db=9, text="INCR clicks")
+    tab.double_click("#run", between=lambda: result(tab))
+    assert ask(tab, "Commands", "GET clicks") == "1"
+    tab.fill(text="INCR clicks")
+    tab.value("for (const _ of [1, 2]) document.getElementById('ask').requestSubmit()")
+    assert result(tab) == "2" and ask(tab, "Commands", "GET clicks") == "2"
+
+
+def test_a_user_sees_its_own_keys_and_leaves_nothing_behind(node, tab):
+    node.client().execute_command("ACL", "SETUSER", "app", "on", ">pw", "~user:*", "%W~order:*", "+@all")
+    open_console(node, tab)
+    tab.fill(user="app", password="wrong")
+    tab.click("#login button")
+    wait_for_text(tab, "#refused", "WRONGPASS")
+    assert "Not logged in" in tab.text("#acting")
+    tab.fill(user="app", password="pw")
+    tab.click("#login button")
+    wait_for_text(tab, "#found", "1 key")
+    assert tab.text("#keys").split() == ["user:1", "hash"] and tab.text("#acting") == "Logged in as app"
+    assert ask(tab, "Commands", "ACL WHOAMI") == "app"
+    tab.click("#logout")
+    assert tab.value("['text', 'password'].map((id) => document.getElementById(id).value)") == ["", ""]
+    assert tab.value("document.getElementById('result').textContent") == ""
+    assert ask(tab, "Commands", "ACL WHOAMI") == "default"
+
+
+@contextmanager
+def proxy_that_cuts(port, word):
+    """Forwards to a port, but closes a connection in place of the reply to a request with this word, once."""
+    has_cut = threading.Event()
+
+    class Forwarder(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection(("127.0.0.1", port)) as upstream:
+                ends, cuts = {self.request: upstream, upstream: self.request}, False
+                while data := (ready := select.select(ends, [], [])[0][0]).recv(65536):
+                    if cuts and ready is upstream:
+                        has_cut.set()
+                        return
+                    cuts |= word in data and not has_cut.is_set()
+                    ends[ready].sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forwarder) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            yield server.server_address[1]
+        finally:
+            server.shutdown()
+
+
+def test_a_write_whose_reply_is_lost_is_said_to_be_in_doubt_and_runs_once(node, tab):
+    with proxy_that_cuts(node.http_port, b"in-doubt") as port:
+        open_console(node, tab, port)
+        tab.fill(db=10)
+        assert "may have run" in ask(tab, "Commands", "INCR in-doubt")
+    assert node.client(db=10).get("in-doubt") == b"1"
+    assert "may have run" in ask(tab, "Commands", "INCR in-doubt"), "nothing listens now"
+
+
+def test_a_query_without_writes_creates_no_graph(node, tab):
+    open_console(node, tab)
+    tab.fill(graph="mistyped")
+    wait_for(lambda: 'no graph "mistyped"' in ask(tab, "Cypher", "MATCH (n) RETURN n"), "the graph process", 90)
+    assert not node.client().exists("mistyped")
+
+
+def test_no_two_strings_look_alike(node, tab):
+    values = [
+        b"ab",
+        b"a\0b",
+        b"a\\x00b",
+        b"\0" * 4,
+        b"",
+        b'""',
+        b"ab ",
+        "a\u200bb".encode(),
+        b"\\\xff",
+        b"a\nb",
+        b"(nil)",
+    ]
+    shown = ["ab", r"a\x00b", r"a\\x00b", r"\x00" * 4, '""', r'"\"\""', '"ab "', r"a\xe2\x80\x8bb", r"\\\xff", r"a\nb"]
+    node.client(db=11).mset({value: value for value in values})
+    open_console(node, tab)
+    tab.fill(db=11)
+    wait_for_text(tab, "#found", "11 keys")
+    names = tab.value("[...document.querySelectorAll('#keys span')].map((one) => one.textContent)")
+    assert sorted(names) == sorted([*shown, '"(nil)"'])
+    assert ask(tab, "Commands", r'GET "a\x00b"') == r"a\x00b"
+    assert "\\r" not in ask(tab, "Commands", "INFO server")
+
+
+def test_lists_follow_writes_and_find_parts_of_names(node, tab):
+    open_console(node, tab)
+    tab.fill(db=12, pattern="user")
+    ask(tab, "Commands", "MSET user:9 a other b")
+    wait_for_text(tab, "#found", "1 key")
+    ask(tab, "Commands", "FLUSHDB")
+    wait_for_text(tab, "#found", "0 keys")
+    tab.fill(db=0)
+    assert tab.value("document.getElementById('result').hidden")
+    wait_for(lambda: "1 row" in ask(tab, "SQL", "SELECT 1"), "the SQL process", 90)
+    ask(tab, "SQL", "CREATE TABLE fresh (id int PRIMARY KEY)")
+    assert ask(tab, "SQL", "DELETE FROM fresh") == "0 rows affected"
+    tab.fill(text="my draft")
+    tab.click("#declared button", "fresh")
+    assert "0 rows" in result(tab) and tab.value("document.getElementById('text').value") == "my draft"
+
+
+def labels(tab):
+    return tab.value("[...document.querySelectorAll('#result svg text')].map((one) => one.textContent)")
+
+
+def test_sql_values_and_charts_show_what_is_so(node, tab):
+    open_console(node, tab)
+    wait_for(lambda: "true\tfalse\t1\t1.5" in ask(tab, "SQL", "SELECT true, false, 1, 1.5::double"), "SQL", 90)
+    rows = "SELECT * FROM (VALUES (DATE '2026-01-01', 'a', {}), (NULL, 'b', NULL), (DATE '2026-01-02', 'c', {}))"
+    assert "leaves out 1 row" in ask(tab, "SQL", rows.format(1234567.1, 1234567.9))
+    assert labels(tab)[:3] == ["1234567.1", "1234567.5", "1234567.9"]
+    ask(tab, "SQL", rows.format(4_000_000_000, 4_999_000_000))
+    assert tab.value("[...document.querySelectorAll('#result svg text')].every((one) => one.getBBox().x >= 0)")
+    assert "no column has numbers" in ask(tab, "SQL", rows.format("'x'", "'y'"))
+
+
+def test_cypher_values_and_drawings_show_what_is_so(node, tab):
+    open_console(node, tab)
+    tab.fill(graph="drawn")
+    create = f"MERGE (a {{name: 'a{'😀' * 20}'}}) MERGE (b {{name: 'b'}}) MERGE (a)-[x:X]->(b) MERGE (b)-[y:Y]->(a)"
+    wait_for(lambda: "[:X]" in ask(tab, "Cypher", f"{create} RETURN a, b, x, y"), "the graph process", 90)
+    assert f"a{'😀' * 15}…" in labels(tab)
+    places = "[...document.querySelectorAll('#result svg text:not(.name)')].map((one) => one.getBBox())"
+    assert tab.value(f"(([x, y]) => Math.hypot(x.x - y.x, x.y - y.y))({places})") > 20
+    times = "date('2026-03-04'), localtime('05:06:07'), localdatetime('2026-03-04T05:06:07'), duration('P1M2DT3H')"
+    assert "2026-03-04\t05:06:07\t2026-03-04T05:06:07\tP1M2DT3H" in ask(tab, "Cypher", f"RETURN {times}")
+    tab.click("#keys button", "drawn")
+    assert "at most 30 nodes" in result(tab)
 
 
 def test_the_page_shows_sidecars_and_events(node, tab):
