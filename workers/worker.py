@@ -576,7 +576,7 @@ class Worker:
     def _enable_features_for_level(self, cluster: Cluster) -> None:
         """Enables the features that the cluster's apply level allows."""
         self.log.follow(cluster)
-        self.engine.level(cluster.level)
+        self.engine.level(cluster.level_in_use)
         self.disk.join_journal(cluster)
         self.store.set_adjacent_pages(cluster.level >= levels.ADJACENT_PAGES)
         self.log.enable_bundles(cluster.level >= levels.BUNDLES)

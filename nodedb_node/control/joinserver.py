@@ -28,7 +28,7 @@ from nodedb_node.errors import UNREADABLE, StartError
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.secret import derive_key_from_secret_file
 from nodedb_node.lograte import LogRateLimiter
-from nodedb_node.membership import forming, joinwire, rules
+from nodedb_node.membership import forming, joinwire, levels, rules
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.joinwire import BY_SECRET, EncryptedMessage, JoinReply, JoinRequest
 from nodedb_node.membership.rules import Refused
@@ -173,7 +173,7 @@ class JoinServer:
             members = self._membership.members
             if token != BY_SECRET:
                 rules.find_valid_token(members, token, request.node.node_id, wall_s())
-            self._check_compatibility(request, members.cluster.level)
+            self._check_compatibility(request, members.cluster)
             seen_as, here_as = sock.getpeername()[0], sock.getsockname()[0]
             vacate = await self._plan_removal_of_old_identity(members.cluster, request) if token == BY_SECRET else None
             members, node = await self._membership.join(token, request, seen_as, here_as, vacate)
@@ -184,10 +184,10 @@ class JoinServer:
         except (Refused, ChangeRefused, RequestError, TimeoutError) as error:
             return JoinReply(why=str(error) or "the cluster did not decide in time: try again")
 
-    def _check_compatibility(self, request: JoinRequest, level: int) -> None:
+    def _check_compatibility(self, request: JoinRequest, cluster: Cluster) -> None:
         if request.machine != platform.machine():
             raise Refused(joinwire.architecture_mismatch(platform.machine(), request.machine))
-        if request.level < level:
+        if request.level < (levels.OLDEST if cluster.admits_last_release else levels.OWN):
             line = f"version {request.version} is too old for this cluster: install {__version__}, which its nodes run"
             raise Refused(line)
         try:

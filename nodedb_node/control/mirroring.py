@@ -176,7 +176,7 @@ class MirrorProcessManager:
             version=shared.version(documents.MIRRORS),
             state=self._state,
             hosts={node.node_id: node.host for node in cluster.nodes} if cluster else {},
-            level=cluster.level if cluster else levels.OWN,
+            level=cluster.level_in_use if cluster else levels.OWN,
             recoveries=cluster.recoveries if cluster else 0,
             users=self._users.records,
         )

@@ -51,6 +51,7 @@ from nodedb_node.host.child import report_ready
 from nodedb_node.host.ports import open_listening_socket
 from nodedb_node.ids import Process
 from nodedb_node.lograte import LogRateLimiter
+from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, DesiredNodeState, Node
 from nodedb_node.membership.documents import LeadGroupsRequest
 from nodedb_node.membership.placement import SEQUENCER
@@ -111,7 +112,7 @@ class ControlProcess:
         self._events: tuple[events.StatusEvent, ...] = ()
         self._lines = LogRateLimiter()
         self._ticks = 0
-        self._refused_as_copy = self._superseded = False
+        self._refused_as_copy = self._superseded = self._reported_old_peers = False
         self._reports: PeerStatusCollector | None = (
             None  # None on a single node, like the other cluster-only parts below
         )
@@ -446,6 +447,19 @@ class ControlProcess:
             advice = "unless that peer is a clone, stop this node, and join again with an empty data directory"
             log.error("the cluster was recovered without this node: a peer has a later cluster epoch", advice=advice)
 
+    def _report_if_peers_are_too_old(self) -> None:
+        """Logs once that this node cannot take part in a rolling upgrade, and the ways on."""
+        cluster, endpoint = self._membership.cluster, self._lane.endpoint
+        if cluster is None or endpoint is None or cluster.level >= levels.OLDEST or self._reported_old_peers:
+            return
+        if endpoint.hub.sessions.met_other_version:
+            self._reported_old_peers = True
+            advice = (
+                "run 0.10.0 on all nodes, this one too, and finish that upgrade with nodedb-node upgrade finish; "
+                "or stop all nodes, and start them with this version"
+            )
+            log.error("a peer runs an older version, and the upgrade to 0.10.0 is not finished", advice=advice)
+
     def _is_drained(self) -> bool:
         """Whether this node is fully drained: it is assigned no replicas, and its workers hold none, except possibly a
         follower of group 0."""
@@ -529,6 +543,7 @@ class ControlProcess:
             self._lane.tick()
             self._stop_if_duplicate_node()
             self._report_if_superseded()
+            self._report_if_peers_are_too_old()
             if self._reports and self._liveness and self._finder:
                 self._reports.tick()
                 self._liveness.tick()

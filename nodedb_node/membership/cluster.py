@@ -114,7 +114,7 @@ class Cluster(Struct, frozen=True):
     epoch: int = 0  # incremented by every change to this struct
     replicas: int = REPLICAS
     replace_after_s: int = REPLACE_AFTER_S  # a node that is unreachable this long has its replicas moved, if possible
-    level: int = levels.UNTOLD  # the apply level in use
+    level: int = levels.UNTOLD  # the apply level of the last finished upgrade; see `level_in_use`
     leaders: dict[int, int] = {}  # group → node that operators want to lead it; other leaders are balanced
     gathering: tuple[int, ...] = ()  # nodes that follow every group, for as long as a backup needs that
     # The table of nodedb_node/placement/table.py. It is empty below levels.PLACES.
@@ -134,6 +134,16 @@ class Cluster(Struct, frozen=True):
     def count(self) -> int:
         """The number of groups."""
         return self.groups + len(self.splits)
+
+    @property
+    def level_in_use(self) -> int:
+        """The apply level of new entries. It is above `level` if all nodes of an old cluster were upgraded at once."""
+        return max(self.level, levels.OLDEST)
+
+    @property
+    def admits_last_release(self) -> bool:
+        """Whether nodes of the last release may be members. Below its own level, it would write the old forms."""
+        return self.level == levels.OLDEST
 
     @property
     def lane_epoch(self) -> int:

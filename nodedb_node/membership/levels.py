@@ -14,7 +14,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from nodedb_node._native import lib
 
 OWN: int = lib.ND_APPLY_LEVEL
-UNTOLD = 3  # assumed for versions that report no level
+OLDEST = 14  # that of the last release: no older node can be a peer, so every node uses at least this level
+UNTOLD = 3  # that of a stored member list or a node that names none
 
 # The level that each feature needs, in rising order. Commands state theirs in their rows (workers/commands).
 # `python -m tools.docs` copies those that C uses, as ND_LEVEL_…, to csrc/base/levels.h.

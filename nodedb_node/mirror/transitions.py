@@ -9,6 +9,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from nodedb_node.membership import levels
 from nodedb_node.membership.mirrors import (
     MirroringState,
     MirrorPhase,
@@ -96,9 +97,15 @@ def accept_source_greeting(
         raise Refused("that cluster is a mirror itself: use its source")
     if welcome.level > level:
         raise Refused("the source uses a newer version: upgrade the mirror first")
+    refuse_too_old_source(welcome.level)
     return replace(
         upstream, owner=welcome.owner, history=welcome.history, seed_node=welcome.node, addresses=welcome.addresses
     )
+
+
+def refuse_too_old_source(level: int) -> None:
+    if level < levels.OLDEST:
+        raise Refused("the source is too old: finish its upgrade to 0.10.0, or start all its nodes with this version")
 
 
 def begin_becoming_mirror(state: MirroringState, upstream: UpstreamCluster, discard: bool) -> MirroringState:

@@ -17,8 +17,10 @@ from nodedb_node.errors import UNREADABLE
 from nodedb_node.ids import ClusterId, NodeId, Process
 
 MAGIC = b"ndb\x00lane"
+# The versions have the same messages. A peer that offers only the first is of 0.10.0 or earlier, and its greeting does
+# not say which. A node accepts it only while Cluster.admits_last_release.
 VERSION_MIN = 1
-VERSION_MAX = 1
+VERSION_MAX = 2
 ALPN = "nodedb-lane"
 
 # ANY_LANE is the lane of a command-line tool, and a wildcard when dialling. ANYONE is the wildcard for a node.

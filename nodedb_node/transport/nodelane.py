@@ -182,7 +182,7 @@ class ProcessTransport:
 
     def _open(self) -> None:
         from nodedb_node.native.udp import ALL, ERRQUEUE, UdpSocket
-        from nodedb_node.rpc.hello import LocalIdentity
+        from nodedb_node.rpc.hello import VERSION_MAX, VERSION_MIN, LocalIdentity
         from nodedb_node.transport.quic import Endpoint
         from nodedb_node.transport.services import RequestDispatcher
 
@@ -199,6 +199,7 @@ class ProcessTransport:
             lane=Process(boot.process),
             cluster_epoch=boot.cluster.lane_epoch if boot.cluster else FIRST_EPOCH,
             software=__version__,
+            version_min=VERSION_MIN if boot.cluster and boot.cluster.admits_last_release else VERSION_MAX,
         )
         services = RequestDispatcher()
         services.changed = self._on_peer

@@ -46,6 +46,7 @@ class SessionManager:
         self.in_use = ""  # the reason given by a verified peer that knows another live holder of our identity
         self.outdated = ""  # the reason given by a verified peer that has seen this start, or a later one, before
         self.superseded = False  # a verified peer has a later cluster epoch
+        self.met_other_version = False  # a peer has no protocol version in common with this process
         self.draining = False
         self.answers = RequestDeduplicator()
         self._registry = ConnectionRegistry(local.node_id)
@@ -90,6 +91,7 @@ class SessionManager:
             self._stats.count(f"out.{why.name.lower()}")
         self.was_removed |= why is CloseReason.REMOVED and key is not None and session is not None
         self.superseded |= why is CloseReason.EARLIER_EPOCH and session is not None
+        self.met_other_version |= why is CloseReason.VERSION and session is not None
         if why is CloseReason.IN_USE and session is not None:
             self.in_use = text
         if why in (CloseReason.STALE_GENERATION, CloseReason.CLONE) and session is not None:
@@ -118,6 +120,7 @@ class SessionManager:
         found = self.greetings.validate(session, frame, self._dialler.pending.get(session.link), self._now_us())
         if isinstance(found, Refusal):
             self.superseded |= found.why is CloseReason.LATER_EPOCH
+            self.met_other_version |= found.why is CloseReason.VERSION
             self._refuse_session(session, found)
         else:
             self._begin_session(session, found)

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import msgspec
 from msgspec.structs import replace
 
+from nodedb_node.membership import levels
 from nodedb_node.membership.mirrors import (
     MirroringState,
     MirrorPhase,
@@ -130,7 +131,7 @@ class Process:
 
     async def fetch(self, _, asked):
         entries = {0: self.cluster.log[asked.after[0] :]}
-        return wire.FetchLogReply(history=self.history, level=0, positions=[], entries=entries, busy=False)
+        return wire.FetchLogReply(history=self.history, level=levels.OWN, positions=[], entries=entries, busy=False)
 
 
 class Fence:

@@ -24,11 +24,16 @@ STORED_LEVELS = {"cluster-level-7": 7, "cluster-0.5": 9, "cluster-0.9": 13, "clu
 WAIT_S = 120
 
 
+def seeds_of(cluster: LocalCluster) -> dict[str, str]:
+    """Returns the setting by which the nodes find each other, as their ports are not the stored ones."""
+    return {"NODEDB_PEERS_SEEDS": ",".join(f"127.0.0.1:{cluster.port(node, 3)}" for node in cluster.numbers)}
+
+
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three nodes that are not started yet. Their ports are new, so they find each other by seeds."""
+    """Three nodes that are not started yet."""
     nodes = LocalCluster(str(tmp_path), 3, 1, free_ports(400) - 100, "insecure", dict(BUSY_MACHINE))
-    nodes.settings["NODEDB_PEERS_SEEDS"] = ",".join(f"127.0.0.1:{nodes.port(node, 3)}" for node in nodes.numbers)
+    nodes.settings |= seeds_of(nodes)
     yield nodes
     down(nodes)
 

@@ -4,6 +4,7 @@ The release has aged the stores. After the upgrade, one node converts them to la
 """
 
 import contextlib
+import json
 import random
 import shutil
 import signal
@@ -18,8 +19,11 @@ import redis
 from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.membership import levels
 from nodedb_node.native.store import supports_large_pages
+from tests.old_data import unpack
+from tests.process import test_old_cluster
 from tests.process.accounts import balance, some_more, transfers
 from tests.process.cluster import EQUAL, Mixed
+from tests.process.killed_cluster import ACKNOWLEDGED
 from tests.process.node import BUSY_MACHINE, wait_for
 from tests.process.recorder import Recorder, shared_targets
 from tests.seeds import run_seed
@@ -195,5 +199,30 @@ def test_a_cluster_is_upgraded_under_load(release, tmp_path):
         recorder.verify(ports[2])
         trial.read_with_every_engine(user_of(cluster, 2))
         assert run_verb("hash", "compare", "--timeout", "60", *first) == EQUAL
+    finally:
+        down(cluster)
+
+
+def test_a_node_is_cut_off_while_the_upgrade_to_the_release_is_not_finished(release, tmp_path):
+    """The way on that its log names first works: back to the release, finish, and only then the rolling upgrade."""
+    unpack("cluster-0.10-unfinished", tmp_path)
+    acknowledged = json.loads((tmp_path / ACKNOWLEDGED).read_text())
+    programs = {1: release, 2: release, 3: ROOT}
+    cluster = Mixed(str(tmp_path), 3, 1, free_ports(400) - 100, "insecure", dict(BUSY_MACHINE), str(release), programs)
+    cluster.settings |= test_old_cluster.seeds_of(cluster)
+    first = "--data-dir", str(cluster.data_dir(1))
+    try:
+        for node in cluster.numbers:
+            cluster.spawn(node)
+        wait_for(lambda: "or stop all nodes" in cluster.log_of(3), "the advice", WAIT_S)
+        wait_for(lambda: not cluster.readiness_problem(1), "the release to serve", WAIT_S)
+        assert cluster.readiness_problem(3) and "peer up" not in cluster.log_of(3)
+
+        cluster.restart(3, release)
+        wait_for(lambda: "every node is upgraded" in run_verb("node", "list", *first), "all to report", WAIT_S)
+        run_verb("upgrade", "finish", *first)
+        wait_for(lambda: cluster.document(3).level == RELEASE_LEVEL, "the level to spread", WAIT_S)
+        cluster.restart(3, ROOT)
+        test_old_cluster.check_every_node(cluster, acknowledged)
     finally:
         down(cluster)

@@ -37,7 +37,7 @@ def bobs(**other: object) -> Hello:
 
 def test_golden_hello() -> None:
     """The stored greeting has only the first feature, and lacks the last field."""
-    greeting = msgspec.structs.replace(local(software="0.1").hello(Process(2), bulk=True), features=1)
+    greeting = msgspec.structs.replace(local(software="0.1", version_max=1).hello(Process(2)), features=1, bulk=True)
     assert msgspec.msgpack.encode(msgspec.msgpack.decode(hello.encode(greeting))[:-1]) == golden("hello")
     assert decode_hello(golden("hello")) == greeting
 

@@ -136,6 +136,17 @@ def test_a_node_of_an_earlier_cluster_epoch_gets_no_session_and_learns_why(dials
     sim.run(lambda: len(handlers.events) == 2)
 
 
+@pytest.mark.parametrize("dials", ["older", "newer"])
+def test_a_node_without_a_common_version_gets_no_session_and_the_newer_one_learns_why(dials: str) -> None:
+    sim, handlers = SimStage().sim, Recorder()
+    older, _ = start(sim, ALICE, handlers, version_max=1)
+    newer, _ = start(sim, BOB, handlers, version_min=2)
+    caller, peer = (older, BOB) if dials == "older" else (newer, ALICE)
+    caller.add_peer(peer, CONTROL, address_of(peer))
+    sim.run(lambda: caller.stats.refused_out > 2)
+    assert newer.sessions.met_other_version and handlers.events == []
+
+
 def test_the_cluster_epoch_rises_with_each_recovery_once_all_nodes_keep_it() -> None:
     clusters = [Cluster("c", 8, 1, (), level=levels.CLUSTER_EPOCH, recoveries=count) for count in (0, 1)]
     assert [cluster.lane_epoch for cluster in clusters] == [FIRST_EPOCH, FIRST_EPOCH + 1]

@@ -17,7 +17,7 @@ from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
 from nodedb_node.native.udp import UdpSocket, bind_socket
 from nodedb_node.rpc.frame import Flag, Frame, FrameReader, Kind
-from nodedb_node.rpc.hello import CloseReason
+from nodedb_node.rpc.hello import VERSION_MAX, CloseReason
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import Unsupported
 from nodedb_node.transport import ping, quic
@@ -189,7 +189,7 @@ def test_a_downgraded_version_is_the_highest_common_one(stage: QuicStage, server
     """The version range is encrypted, so only the peer itself can lower it."""
     peer = member(stage, server, ALICE)
     peer.greet(msgspec.structs.replace(greeting(ALICE), version_min=1, version_max=9))
-    assert peer.welcomed().version_max == 1
+    assert peer.welcomed().version_max == VERSION_MAX
     low = member(stage, server, CAROL)
     low.greet(msgspec.structs.replace(greeting(CAROL), version_min=0, version_max=0))
     low.refused(CloseReason.GARBLED)

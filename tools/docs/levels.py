@@ -17,7 +17,8 @@ TEMPLATE = """/* levels.h: the apply levels that C uses.
 
 def features() -> dict[str, int]:
     """Returns the level of each feature, in the table's order."""
-    return {name: level for name, level in vars(levels).items() if name.isupper() and name not in ("OWN", "UNTOLD")}
+    bounds = "OWN", "OLDEST", "UNTOLD"
+    return {name: level for name, level in vars(levels).items() if name.isupper() and name not in bounds}
 
 
 def document() -> str:

@@ -151,7 +151,7 @@ class Sidecar(Generic[D]):
     def cluster_apply_level(self) -> int:
         """The apply level that all nodes understand."""
         cluster = self._host.boot.cluster
-        return levels.OWN if cluster is None else cluster.level
+        return levels.OWN if cluster is None else cluster.level_in_use
 
     @property
     def declarations_max(self) -> int:

@@ -27,6 +27,7 @@ from nodedb_node.mirror.replica.localcopy import LocalCopy, remove_local_copies
 from nodedb_node.mirror.replica.verifying import MirrorVerifier
 from nodedb_node.mirror.stream.merge import AtomicWrites, LeaderPosition, LogMerger, MergeBookmark
 from nodedb_node.mirror.stream.receiver import LogGap, LogsDiverged, ReplicationStream, RolledBack, TransactionBatch
+from nodedb_node.mirror.transitions import refuse_too_old_source
 from nodedb_node.native.store import FENCE_LOADING
 
 SAVE_S = 10.0  # an idle mirror stores its progress this often
@@ -112,6 +113,7 @@ class SourceFollower:
             raise Refused(
                 "the source uses a newer version: upgrade the mirror, and run nodedb-node upgrade finish there"
             )
+        refuse_too_old_source(reply.level)
         self._answered_s, self._is_admitted = time.monotonic(), True
         if reply.users is not None:
             self._users, self._users_digest = reply.users, reply.users_digest

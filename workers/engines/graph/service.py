@@ -181,7 +181,7 @@ class GraphService:
     def cluster_apply_level(self) -> int:
         """The apply level that all nodes understand."""
         cluster = self._host.boot.cluster
-        return levels.OWN if cluster is None else cluster.level
+        return levels.OWN if cluster is None else cluster.level_in_use
 
     async def _configured_link(self) -> Link:
         """Returns the link to the graph process, after sending it any changed Conditions. Raises Refused."""
