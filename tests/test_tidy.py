@@ -101,9 +101,9 @@ def test_import_arrows() -> None:
 
 
 # The packages of nodedb_node/, lowest first. A package imports only those before it, and the modules at the top level.
-FLOORS = ["acl", "arrays", "clocks", "metadata", "raft", "membership", "routing", "rpc", "native", "storage"]
-FLOORS += ["host", "transport", "multiraft", "placement", "supervisor", "backup", "follow", "tabular", "mirror"]
-FLOORS += ["admin", "control", "cli", "loadtest"]
+FLOORS = ["acl", "arrays", "clocks", "metadata", "raft", "membership", "old_data", "routing", "rpc", "native"]
+FLOORS += ["storage", "host", "transport", "multiraft", "placement", "supervisor", "backup", "follow", "tabular"]
+FLOORS += ["mirror", "admin", "control", "cli", "loadtest"]
 
 
 def floor_of(module: str) -> int:

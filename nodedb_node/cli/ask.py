@@ -56,13 +56,6 @@ class AdminClient(Struct, frozen=True):
         """Fetches the groups and their moves, as all nodes report them now."""
         return self._get_json("/placement", Overview)
 
-    def fetch_placement(self) -> Overview:
-        """Fetches the placement overview. Raises StartError while the cluster's upgrade is not finished."""
-        found = self.fetch_overview()
-        if found.refusal:
-            raise StartError(ExitCode.UNAVAILABLE, found.refusal)
-        return found
-
     def _get_json(self, path: str, kind: type[T]) -> T:
         config = load_config(self.config_file, settings_from_flags({"data_dir": self.data_dir}))
         host, port = self._http_address(config)

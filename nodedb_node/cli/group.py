@@ -14,7 +14,6 @@ from nodedb_node.cli.ask import AdminClient, with_node_options
 from nodedb_node.cli.format import format_table, replace_control_characters
 from nodedb_node.cli.progress import wait_for_group, wait_for_move
 from nodedb_node.errors import ExitCode, StartError
-from nodedb_node.membership import levels
 from nodedb_node.partition import worker_of_vshard
 from nodedb_node.placement.load import best_split_point
 from nodedb_node.placement.overview import GroupRow
@@ -58,10 +57,9 @@ def list_groups(as_json: bool, **asked: str | None) -> int:
         click.echo(msgspec.json.encode(AdminClient(**asked).fetch_overview().groups).decode())
         return ExitCode.OK.value
     of = AdminClient(**asked)
-    document, rows = _fetch_cluster_status(of), dict[int, GroupRow]()
-    if document.level >= levels.PLACES:
-        rows = {row.group: row for row in of.fetch_overview().groups if row.leader}
-        document = _fetch_cluster_status(of)  # fetched again, since the overview refreshed the nodes' reports
+    _fetch_cluster_status(of)  # raises for a single node
+    rows = {row.group: row for row in of.fetch_overview().groups if row.leader}
+    document = _fetch_cluster_status(of)  # fetched again, since the overview refreshed the nodes' reports
     for line in format_table(
         COLUMNS, (_group_table_row(document, group, rows.get(group)) for group in vshard_ranges_by_group(document))
     ):
@@ -147,7 +145,7 @@ def split_group(group: int, at: int | None, by: str | None, **asked: str | None)
 
 def _balanced_split_point(of: AdminClient, group: int, by: str) -> int | None:
     """The vShard that comes nearest to halving the group. None if there is no such group, or it has one vShard."""
-    found = of.fetch_placement()
+    found = of.fetch_overview()
     if not 0 <= group < len(found.groups) or len(set(found.groups[group].vshards)) == 1:
         return None
     rows = [row for row in found.vshards if row.group == group]

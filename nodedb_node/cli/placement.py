@@ -30,7 +30,7 @@ def command() -> None:
 @with_node_options
 def show_placement_status(as_json: bool, **asked: str | None) -> int:
     """Show the moves under way, and whether the cluster is settled."""
-    found = AdminClient(**asked).fetch_placement()
+    found = AdminClient(**asked).fetch_overview()
     return _print_lines([msgspec.json.encode(found.status).decode()] if as_json else format_placement_status(found))
 
 
@@ -39,7 +39,7 @@ def show_placement_status(as_json: bool, **asked: str | None) -> int:
 @with_node_options
 def show_placement_plan(as_json: bool, **asked: str | None) -> int:
     """Show the planner's next steps with their reasons. This changes nothing."""
-    found = AdminClient(**asked).fetch_placement()
+    found = AdminClient(**asked).fetch_overview()
     parts = {"steps": found.steps, "waiting": found.waiting, "notes": found.notes}
     return _print_lines([msgspec.json.encode(parts).decode()] if as_json else format_placement_plan(found))
 

@@ -192,14 +192,14 @@ def _is_ready_after_restart(node: NodeStatus) -> bool:
 
 
 def wait_for_drain(of: AdminClient, node: int) -> None:
-    """Returns when the node holds no groups any more, or at once in a cluster that does not track moves."""
+    """Returns when the node holds no groups any more."""
     timer, total = _BlockedTimer(), 0
     with _interruptible_progress_bar(f"draining node {node}") as show:
         for found in _poll_placement_overviews(of):
             left = found.copies.get(node, 0)
             total = max(total, left)
             if not left:
-                show(1.0, "decided" if found.refusal else "done")
+                show(1.0, "done")
                 return
             if node not in found.draining:
                 raise StartError(ExitCode.UNAVAILABLE, f"the drain of node {node} was cancelled")

@@ -26,7 +26,7 @@ def command() -> None:
 @with_node_options
 def list_vshards(top: int | None, **asked: str | None) -> int:
     """Show each vShard's group, size and load during the last few seconds. Size and cores are estimates."""
-    found = AdminClient(**asked).fetch_placement()
+    found = AdminClient(**asked).fetch_overview()
     for line in format_table(COLUMNS, map(_format_row, busiest_vshards(found.vshards, top) if top else found.vshards)):
         click.echo(line)
     if missing := VSHARDS - len(found.vshards):

@@ -23,7 +23,6 @@ from nodedb_node.config import PlacementSection
 from nodedb_node.control.liveness import LivenessMonitor
 from nodedb_node.control.membership import MembershipManager
 from nodedb_node.control.reports import PeerStatusCollector
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.membership.rules import Refused
@@ -103,7 +102,7 @@ class PlacementBalancer:
     async def _run_round(self) -> float:
         """Runs one round of planning group moves and tracking them. Returns the seconds until the next round."""
         cluster, now_s = self._cluster, time.monotonic()
-        if not cluster.places or self._membership.left:
+        if self._membership.left:
             return CALM_S
         eager = now_s < self._changed_s + EAGER_FOR_S
         plans = any(state.group == SEQUENCER and state.leads for state in self._holdings().groups)
@@ -238,8 +237,6 @@ class PlacementBalancer:
         found = self._build_cluster_view()
         reports: Mapping[int, NodeReport] = self._reports_by_node() | {self._membership.me.number: self._own_report()}
         groups = overview.group_rows(found, reports)
-        if found.cluster.level < levels.PLACES:
-            return Overview(epoch=found.cluster.epoch, groups=groups, refusal=table.NOT_UPGRADED)
         found = found._replace(cluster=table.reconcile_table_with_nodes(found.cluster, wall_s()))
         plan = planner.make_plan(found, self._limits, wall_s(), self._meter.costs, self._meter.hot_workers)
         return overview.build_overview(found, groups, self._progress_of_moves(found), plan)

@@ -14,10 +14,12 @@ from typing import TypeVar, cast
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from nodedb_node.acl.messages import encode
 from nodedb_node.membership import documents
 from nodedb_node.membership.documents import BackupIndexesReply, MetadataDocument, ReplaceDocument, ReplaceDocumentReply
+from nodedb_node.old_data.member_lists import with_places
 from nodedb_node.rpc.orders import CheckCollections, CheckReply, ResumeHaltedGroups, Scrub
 
 T = TypeVar("T", bound=Struct)
@@ -70,6 +72,8 @@ class ReplicatedMetadata:
             return cast("T | None", self._members[1])
         found = documents.decode_if_same_cluster(held.data, self._cluster_id, kind)
         if number == documents.MEMBERS:
+            if isinstance(found, documents.MembersDocument):
+                found = cast("T", replace(found, cluster=with_places(found.cluster)))
             self._members = held, found
         return found
 

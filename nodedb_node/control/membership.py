@@ -105,7 +105,7 @@ class MembershipManager:
         if self.cluster is None:
             me = own_member_entry(boot, 1, was_alone=True)
             cluster = Cluster(boot.cluster_id, boot.groups, boot.workers, (me,), numbers=1, level=levels.OWN)
-            return replace(cluster, folders=boot.node_folders, founding_level=levels.OWN)
+            return table.place_on_all_nodes(replace(cluster, folders=boot.node_folders, founding_level=levels.OWN))
         known = self.cluster.node(boot.node_number)
         me = replace(
             own_member_entry(boot, known.number, known.was_alone),

@@ -26,6 +26,7 @@ from nodedb_node.errors import UNREADABLE, ExitCode, StartError
 from nodedb_node.host import mounts, reserve
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.old_data.member_lists import with_places
 from nodedb_node.system import read_text
 
 FORMAT = 2  # the format of a directory that has key families
@@ -298,7 +299,7 @@ def read_cluster_file(path: str, node: NodeFile, layout: LayoutFile) -> Cluster 
     if why:
         line = f"{path}/cluster.json {why}: parts of two directories were mixed; restore all of it from one backup"
         raise StartError(ExitCode.DATA, line)
-    return cluster
+    return with_places(cluster)
 
 
 def _possible_worker_counts(cluster: Cluster, node_id: str) -> tuple[int, int]:
@@ -310,7 +311,7 @@ def _possible_worker_counts(cluster: Cluster, node_id: str) -> tuple[int, int]:
 def read_member_list(path: str) -> Cluster | None:
     """Reads the latest cluster.json of a directory that the supervisor has checked. Returns None on a single node."""
     raw = _read_file(path, "cluster.json", CLUSTER_BYTES_MAX)
-    return None if raw is None else _decode_file(path, "cluster.json", raw, ClusterFile).cluster
+    return None if raw is None else with_places(_decode_file(path, "cluster.json", raw, ClusterFile).cluster)
 
 
 def write_cluster_json(path: str, cluster: Cluster) -> None:

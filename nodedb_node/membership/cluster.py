@@ -117,7 +117,7 @@ class Cluster(Struct, frozen=True):
     level: int = levels.UNTOLD  # the apply level of the last finished upgrade; see `level_in_use`
     leaders: dict[int, int] = {}  # group → node that operators want to lead it; other leaders are balanced
     gathering: tuple[int, ...] = ()  # nodes that follow every group, for as long as a backup needs that
-    # The table of nodedb_node/placement/table.py. It is empty below levels.PLACES.
+    # The table of nodedb_node/placement/table.py. Old lists get it when they are read (old_data/member_lists.py).
     places: tuple[GroupPlacement, ...] = ()  # the planned nodes of each group, by group number
     moves: tuple[ReplicaMove, ...] = ()
     undone: tuple[UndoneMove, ...] = ()  # the moves that were undone most recently
@@ -154,7 +154,7 @@ class Cluster(Struct, frozen=True):
     @property
     def is_large(self) -> bool:
         """Whether nodes may be without a replica of vShard 0, and lanes without a shared group."""
-        return len(self.nodes) >= LARGE and self.level >= levels.MANY_NODES
+        return len(self.nodes) >= LARGE
 
     @property
     def children(self) -> dict[int, int]:

@@ -25,7 +25,7 @@ DATABASES = 3  # databases 1 to 15: csrc/groups/log/batch.c
 NAMED_LEADERS = 4  # leaders that the operator chooses
 BUNDLES = 4  # bundled Raft messages: nodedb_node/multiraft/bundle.py
 
-BALANCED = 5  # even numbers of replicas and leaders per node: membership/hashed.py
+BALANCED = 5  # even numbers of replicas and leaders per node: old_data/member_lists.py
 
 SPREAD = 6  # distributed transactions: csrc/groups/coordinator/coordinator.h
 TIMED = 6  # entries that carry an explicit time for expiry: csrc/groups/rows/entry_time.h

@@ -13,8 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from nodedb_node.membership import hashed
-from nodedb_node.membership.cluster import LARGE, REPLICAS, Cluster, GroupPlacement
+from nodedb_node.membership.cluster import LARGE, REPLICAS, Cluster
 
 SEQUENCER = 0  # the group of vShard 0
 
@@ -51,18 +50,9 @@ class LeaderHandover(NamedTuple):
     asked: bool = False
 
 
-def planned_group_placement(cluster: Cluster, group: int, lost: frozenset[int] = frozenset()) -> GroupPlacement:
-    """Returns the group's planned nodes. `lost` matters only in a cluster without a table; with one, the planner
-    replaces lost nodes."""
-    if cluster.places:
-        return cluster.places[group]
-    plan = hashed.place_groups_by_hash(cluster, lost)
-    return GroupPlacement(plan.holders[group], plan.leaders[group])
-
-
-def planned_replica_nodes(cluster: Cluster, group: int, lost: frozenset[int] = frozenset()) -> tuple[int, ...]:
+def planned_replica_nodes(cluster: Cluster, group: int) -> tuple[int, ...]:
     """The nodes that should hold the group."""
-    return planned_group_placement(cluster, group, lost).holders
+    return cluster.places[group].holders
 
 
 def followers(cluster: Cluster, group: int) -> set[int]:
@@ -75,14 +65,15 @@ def followers(cluster: Cluster, group: int) -> set[int]:
 
 def has_five_voters(cluster: Cluster, group: int) -> bool:
     """Whether this is group 0 of a large cluster (nodedb_node/placement/sequencer.py)."""
-    return bool(cluster.places) and len(cluster.places[group].holders) == LARGE
+    return len(cluster.places[group].holders) == LARGE
 
 
 def leaders(cluster: Cluster) -> list[int]:
     """The node that leads each group while every node is there."""
-    places = [planned_group_placement(cluster, group) for group in range(cluster.count)]
     asked = [cluster.leaders.get(group, 0) for group in range(cluster.count)]
-    return [named if named in place.holders else place.leader for named, place in zip(asked, places, strict=True)]
+    return [
+        named if named in place.holders else place.leader for named, place in zip(asked, cluster.places, strict=True)
+    ]
 
 
 def next_replica_repair_step(view: GroupView) -> MembershipChange | LeaderHandover | None:
@@ -114,9 +105,7 @@ def next_placement_step(view: GroupView, cluster: Cluster) -> MembershipChange |
         return (
             MembershipChange()
         )  # a member joined after this list was written, and must not be taken for a removed one
-    wanted = planned_replica_nodes(cluster, view.group, view.lost)
-    if not wanted:
-        return None  # all nodes are draining, so the group has no target
+    wanted = planned_replica_nodes(cluster, view.group)
     following = set(wanted) | followers(cluster, view.group)
     removed = set(wanted) - {node.number for node in cluster.nodes}  # until the planner has replaced them
     view = view._replace(absent=view.absent | removed, reached=view.reached - view.damaged)
@@ -172,6 +161,6 @@ def _due_leader_transfer(view: GroupView, cluster: Cluster) -> LeaderHandover | 
 
 def _planned_leader(view: GroupView, cluster: Cluster, voters: frozenset[int]) -> int:
     """Returns the planned leader, or another voter if that node has no vote."""
-    leader = planned_group_placement(cluster, view.group, view.lost).leader
+    leader = cluster.places[view.group].leader
     preferred = cluster.preferred_leaders(voters)
     return leader if leader in preferred else preferred[view.group % len(preferred)]

@@ -64,12 +64,10 @@ class VShardRow(Struct, frozen=True):
 
 
 class Overview(Struct, frozen=True, kw_only=True):
-    """The reply to GET /placement. `refusal` is set while the cluster's upgrade is not finished; then only `groups` is
-    filled. `copies` counts the groups that each node holds or is giving up."""
+    """The reply to GET /placement. `copies` counts the groups that each node holds or is giving up."""
 
     epoch: int
     groups: tuple[GroupRow, ...]
-    refusal: str = ""
     status: PlacementStatus = PlacementStatus(False, False, ())
     steps: tuple[PlannedStep, ...] = ()
     waiting: tuple[str, ...] = ()

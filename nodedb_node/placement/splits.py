@@ -32,7 +32,6 @@ def middle_vshard(cluster: Cluster, group: int) -> int:
 
 def split(cluster: Cluster, group: int, at: int) -> Cluster:
     """Gives the group's vShards from `at` on to a new group, which has the same place."""
-    table.require_upgraded_cluster(cluster)
     require_group_exists(cluster, group)
     first, last = cluster.ranges()[group]
     if first == last:
@@ -46,7 +45,6 @@ def split(cluster: Cluster, group: int, at: int) -> Cluster:
 
 def move_vshard(cluster: Cluster, vshard: int, target: int, now_s: int) -> Cluster:
     """Makes the vShard a pinned group of its own, which the target holds and leads."""
-    table.require_upgraded_cluster(cluster)
     if node_by_number(cluster, target).intent is DesiredNodeState.DRAINING:
         raise Refused(f"node {target} is draining: choose another, or run nodedb-node node drain {target} --cancel")
     group = group_owning_vshard(cluster, vshard)

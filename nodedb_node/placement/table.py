@@ -13,7 +13,6 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from nodedb_node.membership import hashed, levels
 from nodedb_node.membership.cluster import (
     LARGE,
     Cluster,
@@ -29,7 +28,6 @@ from nodedb_node.placement.steps import MoveReplica, Split, Step, TransferLeader
 
 REST_S = 600  # after a step for load, the planner leaves the group alone for this long
 UNDONE_MAX = 32
-NOT_UPGRADED = "placement needs this version on all nodes: upgrade them, then run nodedb-node upgrade finish"
 
 
 class StalePlan(Refused):
@@ -38,16 +36,12 @@ class StalePlan(Refused):
 
 def reconcile_table_with_nodes(cluster: Cluster, now_s: int) -> Cluster:
     """Makes the table consistent with the list of nodes. Every change of the list passes through here."""
-    if cluster.level < levels.PLACES:
-        return cluster
     return leader_zones.with_preferred_leaders(_fit_places_to_nodes(cluster, now_s))
 
 
 def _fit_places_to_nodes(cluster: Cluster, now_s: int) -> Cluster:
     if len(cluster.nodes) <= cluster.replicas:
-        return _place_on_all_nodes(cluster)
-    if not cluster.places:
-        cluster = replace(cluster, places=_placements_before_upgrade(cluster))
+        return place_on_all_nodes(cluster)
     staying = {node.number for node in cluster.nodes if node.intent is DesiredNodeState.MEMBER}
     for move in cluster.moves:
         if move.target not in staying:
@@ -67,31 +61,15 @@ def _resize_sequencer_group(cluster: Cluster) -> Cluster:
     return replace(cluster, places=(sequencer.placement_with_replica_count(cluster, count), *cluster.places[1:]))
 
 
-def _place_on_all_nodes(cluster: Cluster) -> Cluster:
+def place_on_all_nodes(cluster: Cluster) -> Cluster:
     """In a small cluster every node holds every group, so there is nothing to move. The nodes lead in rotation."""
     nodes = tuple(node.number for node in cluster.nodes)
-    places = cluster.places or _placements_before_upgrade(cluster)
-    if any(place.holders != nodes for place in places):
-        in_key_order = sorted(range(len(places)), key=cluster.ranges().__getitem__)
+    places = cluster.places
+    if {place.holders for place in places} != {nodes}:
+        in_key_order = sorted(range(cluster.count), key=cluster.ranges().__getitem__)
         leaders = {group: nodes[at % len(nodes)] for at, group in enumerate(in_key_order)}
-        places = tuple(GroupPlacement(nodes, leaders[group]) for group in range(len(places)))
+        places = tuple(GroupPlacement(nodes, leaders[group]) for group in range(cluster.count))
     return replace(cluster, places=places, moves=())
-
-
-def _placements_before_upgrade(cluster: Cluster) -> tuple[GroupPlacement, ...]:
-    """The places that the groups had before the upgrade, so that finishing it moves nothing."""
-    plan = hashed.place_groups_by_hash(cluster, frozenset())
-    places = []
-    for holders, leader in zip(plan.holders, plan.leaders, strict=True):
-        draining = [node.number for node in cluster.nodes if node.number not in holders]
-        filled = [*holders, *draining][: cluster.replicas]
-        places.append(GroupPlacement(tuple(sorted(filled)), leader or filled[0]))
-    return tuple(places)
-
-
-def require_upgraded_cluster(cluster: Cluster) -> None:
-    if cluster.level < levels.PLACES:
-        raise Refused(NOT_UPGRADED)
 
 
 # ---- the planner's changes ----
@@ -128,7 +106,7 @@ def with_child_group(cluster: Cluster, parent: int, at: int) -> Cluster:
     return replace(
         cluster,
         splits=(*cluster.splits, at),
-        places=(*cluster.places, cluster.places[parent]) if cluster.places else (),
+        places=(*cluster.places, cluster.places[parent]),
         pinned=(*cluster.pinned, child) if parent in cluster.pinned else cluster.pinned,
         leaders=cluster.leaders | ({child: cluster.leaders[parent]} if parent in cluster.leaders else {}),
     )
@@ -154,7 +132,6 @@ def undo_move(cluster: Cluster, move: ReplicaMove, why: str, now_s: int, stalled
 
 def begin_manual_move(cluster: Cluster, group: int, source: int, target: int, now_s: int) -> Cluster:
     """Begins a move and pins the group. Asking again for a move that is under way changes nothing."""
-    require_upgraded_cluster(cluster)
     require_group_exists(cluster, group)
     if move := cluster.find_group_move(group):
         if (move.source, move.target, move.cause) == (source, target, MoveCause.OPERATOR):
@@ -189,7 +166,6 @@ def begin_manual_move(cluster: Cluster, group: int, source: int, target: int, no
 
 def cancel_move(cluster: Cluster, group: int, now_s: int) -> Cluster:
     """Undoes the group's move. If the planner began it, the group is pinned, or the planner would begin it again."""
-    require_upgraded_cluster(cluster)
     require_group_exists(cluster, group)
     move = cluster.find_group_move(group)
     if move is None:
@@ -204,7 +180,6 @@ def cancel_move(cluster: Cluster, group: int, now_s: int) -> Cluster:
 
 def unpin_group(cluster: Cluster, group: int) -> Cluster:
     """Lets the planner move the group again."""
-    require_upgraded_cluster(cluster)
     require_group_exists(cluster, group)
     moves = tuple(replace(move, was_pinned=False) if move.group == group else move for move in cluster.moves)
     return _set_group_pinned(replace(cluster, moves=moves), group, False)
@@ -212,7 +187,6 @@ def unpin_group(cluster: Cluster, group: int) -> Cluster:
 
 def set_balancing_paused(cluster: Cluster, paused: bool) -> Cluster:
     """Stops or resumes new steps for count and load."""
-    require_upgraded_cluster(cluster)
     if len(cluster.nodes) == 1:
         raise Refused("this node is alone, so nothing is placed: join another one first (nodedb-node token create)")
     return replace(cluster, paused=paused)

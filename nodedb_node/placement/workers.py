@@ -23,10 +23,7 @@ LANES_MAX = 256  # the most lanes of one worker: REMOTES_MAX in csrc/engine/remo
 
 def count_for_joining_node(cluster: Cluster, named: int, cores: int) -> int:
     """Returns a joining node's worker count. `named` is the operator's choice and `cores` the host's; 0 means none."""
-    if cluster.level < levels.PLACES and named not in (0, cluster.workers):
-        line = f"every node of this cluster has {cluster.workers} workers until its upgrade is finished"
-        raise Refused(f"{line}: start with --workers {cluster.workers}")
-    return _validate_count(named or cores or cluster.workers) if cluster.level >= levels.PLACES else cluster.workers
+    return _validate_count(named or cores or cluster.workers)
 
 
 def _validate_count(count: int) -> int:
@@ -67,7 +64,6 @@ def _max_lanes_per_worker(groups: int, workers: int, counts: Counter[int]) -> in
 
 def prepare_count_change(cluster: Cluster, number: int, count: int) -> Cluster:
     """Records the splits for a new worker count. The node is asked to restart only when they are complete."""
-    table.require_upgraded_cluster(cluster)
     node = rules.node_by_number(cluster, number)
     if len(cluster.nodes) < REPLICAS:
         raise Refused(f"the node has to restart, and fewer than {REPLICAS} nodes cannot lose one: join another first")

@@ -21,6 +21,7 @@ from nodedb_node.native.metrics import (
     ProcessCounters,
     histogram_bucket_index,
 )
+from nodedb_node.old_data.member_lists import with_places
 from nodedb_node.raft.messages import Role
 
 MIB = 1 << 20
@@ -33,7 +34,7 @@ EMPTY = Histogram(0, 0, (0,) * 128)
 
 
 NODES = tuple(Node(n, c * 40, f"10.0.0.{n}", 6379, 7000, 6490, 6500) for n, c in enumerate("nop", 1))
-CLUSTER = Cluster("c" * 32, 8, 2, NODES, level=levels.OWN)
+CLUSTER = with_places(Cluster("c" * 32, 8, 2, NODES, level=levels.OWN))
 
 
 def histogram(*values: int) -> Histogram:

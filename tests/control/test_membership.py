@@ -12,6 +12,7 @@ from nodedb_node.control.membership import MembershipManager
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.documents import MembersDocument, ReplaceDocumentReply
+from nodedb_node.old_data.member_lists import with_places
 
 
 class Documents:
@@ -35,7 +36,7 @@ class Documents:
 def test_copies_for_backups_stay_until_the_last_one_has_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that took the copies from the other left it with rows that no log follows."""
     nodes = tuple(Node(n, f"{n:040x}", "h", 1, 2, 3, 4) for n in range(1, 5))
-    cluster = Cluster("c" * 32, 8, 1, nodes, 4, level=levels.OWN)
+    cluster = with_places(Cluster("c" * 32, 8, 1, nodes, 4, level=levels.OWN))
     documents = Documents(cluster)
     boot: Any = SimpleNamespace(cluster=cluster, node_id=nodes[1].node_id, data_dir=str(tmp_path), generation=2)
     users: Any = SimpleNamespace(documents=documents, broadcast_cluster=lambda _: None)

@@ -8,6 +8,7 @@ from nodedb_node.membership.cluster import Cluster, DesiredNodeState, Node
 from nodedb_node.membership.documents import MembersDocument
 from nodedb_node.membership.placement import planned_replica_nodes
 from nodedb_node.membership.rules import Refused
+from nodedb_node.old_data.member_lists import with_places
 
 NOW = 1_000_000
 
@@ -18,7 +19,9 @@ def node(number: int, letter: str = "") -> Node:
 
 
 def members(*numbers: int, uses: int = 2) -> tuple[MembersDocument, str]:
-    made = MembersDocument(Cluster("c" * 32, 8, 2, tuple(map(node, numbers)), max(numbers), level=levels.OWN))
+    made = MembersDocument(
+        with_places(Cluster("c" * 32, 8, 2, tuple(map(node, numbers)), max(numbers), level=levels.OWN))
+    )
     _, token = rules.new_join_token(bytes(28), NOW, 60, uses)
     return rules.add_join_token(made, token, NOW), token.id
 

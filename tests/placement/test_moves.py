@@ -4,13 +4,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from nodedb_node.membership import levels, placement, rules
-from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership import placement, rules
 from nodedb_node.membership.placement import GroupView, LeaderHandover, MembershipChange
 from nodedb_node.membership.rules import Refused
 from nodedb_node.placement import table, tracker
 from nodedb_node.rpc.reports import GroupState, LearnerProgress
-from tests.placement.world import DISK, LIMITS, World, node
+from tests.placement.world import DISK, LIMITS, World
 
 
 def moving():
@@ -24,21 +23,6 @@ def moving():
 def leader(*catching_up, voters=(1, 2, 3), learners=(4,)):
     state = GroupState(group=5, term=1, leads=True, voters=voters, learners=learners, bytes=(800,))
     return {5: replace(state, catching_up=catching_up)}
-
-
-@pytest.mark.parametrize("nodes", range(1, 8))
-def test_finishing_the_upgrade_moves_nothing(nodes):
-    old = Cluster("c" * 32, 16, 2, tuple(map(node, range(1, nodes + 1))), level=levels.PLACES - 1, leaders={3: 1})
-    assert table.reconcile_table_with_nodes(old, 0) == old
-    new = table.reconcile_table_with_nodes(replace(old, level=levels.PLACES), 0)
-    groups = [16 if nodes >= 5 else 0, *range(1, 16)]  # a large cluster splits vShard 0 off
-    assert [list(new.places[g].holders) for g in groups] == [
-        sorted(placement.planned_replica_nodes(old, g)) for g in range(16)
-    ]
-    assert placement.leaders(new)[:16] == placement.leaders(old)
-    for verb in (lambda: table.set_balancing_paused(old, True), lambda: table.begin_manual_move(old, 0, 1, 2, 0)):
-        with pytest.raises(Refused, match="upgrade finish"):
-            verb()
 
 
 @pytest.mark.parametrize(
@@ -111,9 +95,9 @@ def test_a_group_keeps_its_members_until_a_removed_node_is_replaced():
 
 def test_a_leader_that_leaves_prefers_an_heir_that_does_not_decline():
     world, _ = moving()
-    view = GroupView(5, 1, frozenset({1, 2, 3}), frozenset({4}), frozenset({2, 3, 4}), declining=frozenset({2}))
-    assert placement.next_placement_step(view, world.cluster) == LeaderHandover(3)
-    assert placement.next_placement_step(view._replace(declining=frozenset({2, 3})), world.cluster) == LeaderHandover(2)
+    view = GroupView(5, 1, frozenset({1, 2, 3}), frozenset({4}), frozenset({2, 3, 4}), declining=frozenset({3}))
+    assert placement.next_placement_step(view, world.cluster) == LeaderHandover(2)
+    assert placement.next_placement_step(view._replace(declining=frozenset({2, 3})), world.cluster) == LeaderHandover(3)
 
 
 def test_the_phases_of_a_move():

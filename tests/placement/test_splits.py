@@ -1,14 +1,13 @@
 """Splits in the list of members."""
 
 import pytest
-from msgspec.structs import replace
 
 from nodedb_node.membership.cluster import Cluster, GroupPlacement, Node
 from nodedb_node.membership.rules import Refused
 from nodedb_node.placement import splits
 
 NODES = tuple(Node(number, f"{number:040x}", "", 0, 0, 0, 0) for number in (1, 2, 3, 4))
-CLUSTER = Cluster("c" * 32, 8, 1, NODES, level=8, places=(GroupPlacement((1, 2, 3), 2),) * 8, pinned=(3,))
+CLUSTER = Cluster("c" * 32, 8, 1, NODES, places=(GroupPlacement((1, 2, 3), 2),) * 8, pinned=(3,))
 
 
 def test_a_child_has_the_next_number_and_its_parents_place() -> None:
@@ -20,7 +19,6 @@ def test_a_child_has_the_next_number_and_its_parents_place() -> None:
 @pytest.mark.parametrize(
     ("cluster", "group", "at", "why"),
     [
-        (replace(CLUSTER, level=7), 3, 448, "upgrade finish"),
         (CLUSTER, 8, 448, "there is no group 8"),
         (CLUSTER, 3, 384, "give --at as 385 to 511"),
         (splits.split(CLUSTER, 3, 448), 3, 448, "give --at as 385 to 447"),

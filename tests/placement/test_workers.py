@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from nodedb_node.membership import levels, rules
+from nodedb_node.membership import rules
 from nodedb_node.membership.cluster import lane_number
 from nodedb_node.membership.rules import Refused
 from nodedb_node.multiraft import wal_records
@@ -49,13 +49,9 @@ def test_members_keep_their_numbers_and_lanes_follow_the_workers():
     assert names.follow(cluster_of(2, 1, 8)) == {3} and (names.lane(7, 130), names.member(7, 136)) == (136, 130)
 
 
-def test_a_joiner_has_the_workers_of_its_host_once_the_cluster_is_upgraded():
+def test_a_joiner_has_the_workers_of_its_host():
     cluster = cluster_of(2, 2, 2)
     assert [workers.count_for_joining_node(cluster, *asked) for asked in ((4, 4), (0, 15), (0, 0))] == [4, 15, 2]
-    older = replace(cluster, level=levels.PLACES - 1)
-    assert workers.count_for_joining_node(older, 0, 15) == 2
-    with pytest.raises(Refused, match="has 2 workers until its upgrade is finished"):
-        workers.count_for_joining_node(older, 4, 4)
 
 
 def test_a_founder_s_checkpoint_from_before_the_others_is_not_copied():
@@ -83,7 +79,6 @@ def test_refusals_of_a_change():
         (changing, 2, 5, "node 2 is changing to 4 workers"),
         (neighbours, 2, 3, "node 3 is at h2 with the same ports"),
         (replace(cluster, nodes=cluster.nodes[:2]), 2, 2, "fewer than 3 nodes cannot lose one"),
-        (replace(cluster, level=levels.PLACES - 1), 2, 2, "upgrade finish"),
     ):
         with pytest.raises(Refused, match=why):
             workers.request_count_change(of, number, count)

@@ -18,6 +18,7 @@ from nodedb_node.native import engine as native
 from nodedb_node.native import page, shm
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.ringset import NativeRingSet
+from nodedb_node.old_data.member_lists import with_places
 from nodedb_node.raft.messages import LEADER, ConfigChange
 from nodedb_node.routing.table import single_node_routes, vshard_of_slot
 from tests.sim.engines import table
@@ -28,7 +29,7 @@ from workers.shard.turn import TurnRunner
 GROUPS = 2
 STEP_US = 20_000
 NODES = tuple(Node(number, f"{number:040x}", "", 0, 0, 0, 0) for number in (1, 2, 3, 4))
-CLUSTER = Cluster("0" * 32, GROUPS, 1, NODES)
+CLUSTER = with_places(Cluster("0" * 32, GROUPS, 1, NODES))
 
 
 def vshard_of(key: bytes) -> int:

@@ -9,6 +9,7 @@ from nodedb_node._native import lib
 from nodedb_node.ids import NodeId, Process
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, GroupPlacement, Node
+from nodedb_node.old_data.member_lists import with_places
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.transport.interface import Accepted, PeerUp, ReceivedMessage
@@ -52,7 +53,7 @@ class Stage:
 def test_a_command_that_comes_with_the_lane_is_done() -> None:
     """Its sender waits for the answer: were it lost, until the deadline."""
     stage: Any = Stage()
-    cluster = Cluster("c" * 32, 8, 1, (Node(1, "a" * 40, "127.0.0.1", 1, 2, 3, 4), OTHER))
+    cluster = with_places(Cluster("c" * 32, 8, 1, (Node(1, "a" * 40, "127.0.0.1", 1, 2, 3, 4), OTHER)))
     lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, *[stage] * 4)
     lanes.opened(stage, stage.defer)
     peer, lane = NodeId(OTHER.node_id), Process(1)
@@ -73,7 +74,9 @@ def test_announcements_are_repeated_when_the_peer_has_a_new_session() -> None:
     stage.led_replicated_groups = tuple
     stage.send = lambda *arguments: sent.append(arguments[-1].type) or Accepted()
     stage.replicas, stage.wanted, stage.memory = SimpleNamespace(damage_report=lambda: tuple(report)), (0, 0), (0,) * 4
-    cluster = Cluster("c" * 32, 8, 1, (Node(1, "a" * 40, "127.0.0.1", 1, 2, 3, 4), OTHER), level=levels.OWN)
+    cluster = with_places(
+        Cluster("c" * 32, 8, 1, (Node(1, "a" * 40, "127.0.0.1", 1, 2, 3, 4), OTHER), level=levels.OWN)
+    )
     lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, *[stage] * 4)
     lanes.opened(stage, stage.defer)
     lanes.on_peer(PeerUp(NodeId(OTHER.node_id), Process(1), 7))
@@ -93,7 +96,7 @@ def test_a_relay_has_lanes_to_both_ends() -> None:
     """Lanes join the workers that share vShards."""
     nodes = tuple(Node(n, f"{n:040x}", "127.0.0.1", 1, 2, 3, 4, worker_count=min(n, 2)) for n in (1, 2, 3))
     stage: Any = Stage()
-    cluster = Cluster("c" * 32, 8, 1, nodes, level=levels.OWN)
+    cluster = with_places(Cluster("c" * 32, 8, 1, nodes, level=levels.OWN))
     lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, *[stage] * 4)
     lanes.opened(stage, stage.defer)
     for lane in (1, 2):

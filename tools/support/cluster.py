@@ -39,9 +39,7 @@ from nodedb_node.cli.http import http_get
 from nodedb_node.errors import StartError
 from nodedb_node.host import cgroup
 from nodedb_node.host.datadir import lock_holder, read_node_identity
-from nodedb_node.membership import levels, placement
-from nodedb_node.membership.cluster import REPLICAS, Cluster
-from nodedb_node.membership.cluster import Node as Member
+from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.placement.overview import Overview
 from nodedb_node.system import read_text
 from tools.support import live
@@ -199,14 +197,8 @@ class LocalCluster:
 
     def _planned_leaders(self, one: StatusDocument) -> list[int]:
         """Returns the planned leader of each group, or an empty list while placement has not settled."""
-        if one.level >= levels.PLACES:
-            found = None if one.moves else self.overview(1)
-            return [row.leader for row in found.groups] if found and found.status.settled else []
-        nodes = tuple(Member(node.number, node.node_id, HOST, 0, 0, 0, 0) for node in one.nodes)
-        cluster = Cluster(
-            one.cluster_id, one.groups - len(one.splits), self.workers, nodes, level=one.level, leaders=one.leaders
-        )
-        return placement.leaders(cluster)
+        found = None if one.moves else self.overview(1)
+        return [row.leader for row in found.groups] if found and found.status.settled else []
 
     def places(self, document: StatusDocument) -> dict[int, int]:
         """Maps the node numbers that the cluster assigned to the local numbers, which name directories and ports."""

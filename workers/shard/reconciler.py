@@ -111,7 +111,7 @@ class PlacementReconciler:
             learners=frozenset(node_of(member.node) for member in configuration.learners),
             reached=frozenset(node_of(peer.node) for peer in raft.peers.values() if self._is_responsive(raft, peer)),
             lost=lost,
-            absent=self._unavailable_nodes(group, lost),
+            absent=self._unavailable_nodes(group),
             behind=frozenset(
                 node_of(peer.node) for peer in raft.peers.values() if not self._is_voter_or_ready_learner(raft, peer)
             ),
@@ -187,13 +187,13 @@ class PlacementReconciler:
 
     def _is_group_moving_away(self, view: GroupView) -> bool:
         """Whether the placement moves the group off this node."""
-        return view.leader not in placement.planned_replica_nodes(self.cluster, view.group, view.lost)
+        return view.leader not in placement.planned_replica_nodes(self.cluster, view.group)
 
-    def _unavailable_nodes(self, group: GroupId, lost: frozenset[int]) -> frozenset[int]:
+    def _unavailable_nodes(self, group: GroupId) -> frozenset[int]:
         """Nodes that should have a replica but cannot take one now: there is no lane, or the group must first split
         between two workers."""
         rows, cluster = self._vshards_of_group(group), self.cluster
-        wanted = {*placement.planned_replica_nodes(cluster, group, lost), *placement.followers(cluster, group)}
+        wanted = {*placement.planned_replica_nodes(cluster, group), *placement.followers(cluster, group)}
         return frozenset(
             node.number
             for node in cluster.nodes

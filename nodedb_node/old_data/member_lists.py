@@ -1,7 +1,6 @@
-"""Where the groups are in a cluster below levels.PLACES, which has no table of places. Pure.
+"""Fills in the table of places, which member lists below apply level 8 lack. Pure.
 
-Invariant: the result is exactly what older versions compute from the same nodes, so no version moves back what another
-one has moved.
+Invariant: the places are those that the old release computed from the same nodes, so the upgrade moves nothing.
 
 Each group orders all nodes by a hash. The first nodes hold the group and the very first leads it, so a node that comes
 or goes changes little. Chance would give one node four groups to lead and another none, so groups then pass from the
@@ -12,38 +11,31 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from functools import lru_cache
 from hashlib import blake2b
-from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from nodedb_node.membership import levels
-from nodedb_node.membership.cluster import Cluster, DesiredNodeState
+from nodedb_node.membership.cluster import Cluster, DesiredNodeState, GroupPlacement
 
 
-class HashPlacement(NamedTuple):
-    """The holders and the leader of each group, by its number."""
-
-    holders: tuple[tuple[int, ...], ...]
-    leaders: tuple[int, ...]
-
-
-def place_groups_by_hash(cluster: Cluster, lost: frozenset[int]) -> HashPlacement:
-    """Places all groups by hash. The `lost` nodes are left out if enough others remain."""
-    staying = [node for node in cluster.nodes if node.intent is DesiredNodeState.MEMBER]
-    whole = [node for node in staying if node.number not in lost]
-    chosen = whole if len(whole) >= cluster.replicas else staying
-    ids = tuple(sorted((node.number, node.node_id) for node in chosen))
-    return _compute_placement_cached(ids, cluster.count, cluster.replicas, cluster.level >= levels.BALANCED)
+def with_places(cluster: Cluster) -> Cluster:
+    """Returns the list with a table of places. Draining nodes keep the replicas that no other node can take."""
+    if cluster.places:
+        return cluster
+    staying = [node for node in cluster.nodes if node.intent is DesiredNodeState.MEMBER] or cluster.nodes
+    ids = sorted((node.number, node.node_id) for node in staying)
+    places = []
+    for holders, leader in _place_by_hash(ids, cluster.count, cluster.replicas, cluster.level >= levels.BALANCED):
+        filled = [*holders, *(node.number for node in cluster.nodes if node.number not in holders)]
+        places.append(GroupPlacement(tuple(sorted(filled[: cluster.replicas])), leader))
+    return replace(cluster, places=tuple(places))
 
 
-@lru_cache(maxsize=8)
-def _compute_placement_cached(
-    ids: tuple[tuple[int, str], ...], groups: int, replicas: int, balanced: bool
-) -> HashPlacement:
-    """Computes the placement. balanced: even out the nodes' counts to within one. Nodes of older versions would undo
-    that."""
-    if not ids:
-        return HashPlacement(((),) * groups, (0,) * groups)
+def _place_by_hash(
+    ids: Sequence[tuple[int, str]], groups: int, replicas: int, balanced: bool
+) -> list[tuple[list[int], int]]:
+    """Returns each group's holders and leader. balanced: even out the nodes' counts to within one."""
     orders = [_nodes_by_hash(group, ids) for group in range(groups)]
     held = [order[:replicas] for order in orders]
     if balanced:
@@ -55,7 +47,7 @@ def _compute_placement_cached(
                 leaders[group] = to
     else:
         leaders = [sorted(nodes)[group % len(nodes)] for group, nodes in enumerate(held)]
-    return HashPlacement(tuple(map(tuple, held)), tuple(leaders))
+    return list(zip(held, leaders, strict=True))
 
 
 def _nodes_by_hash(group: int, ids: Sequence[tuple[int, str]]) -> list[int]:
