@@ -27,7 +27,6 @@ from nodedb_node.raft import configuration
 from workers.shard.offline import engine_for_replay
 from workers.shard.recovery import (
     checkpoint_during_replay,
-    enable_page_checksums,
     open_store,
     read_checkpointed_splits,
     worker_groups_after_splits,
@@ -42,7 +41,7 @@ class StoreLoader:
     def __init__(self, boot: BootParams, stack: ExitStack) -> None:
         self._boot, self._groups = boot, worker_groups_after_splits(boot, {})
         self._store = stack.enter_context(open_store(boot))
-        enable_page_checksums(boot, self._store)
+        self._store.use_checksums()
         self._engine = stack.enter_context(closing(engine_for_replay(boot, self._store)))
         founders = configuration.encode(configuration.initial_configuration([NodeNumber(boot.member)]))
         state = wal_records.encode_checkpoint_state(wal_records.CheckpointState(term=TERM, configuration=founders))

@@ -24,7 +24,6 @@ from nodedb_node.host import child, descriptors, fallbacks
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.ledger import ROWS, Ledger
 from nodedb_node.ids import GroupId
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.health import MissingWorkerDetector
 from nodedb_node.membership.placement import SEQUENCER, planned_replica_nodes
@@ -174,7 +173,7 @@ class Worker:
         )
         self.splitter = Splitter(self.log, self.turns, boot.vshards[1:], self.loop)
         if boot.cluster is not None:
-            self._enable_features_for_level(boot.cluster)
+            self._follow_member_list(boot.cluster)
         self.turns.reject_halted_group_commands()
         self._listeners = Listeners(boot, self.engine, self.metrics, self.loop)
         self.access = AccessControl(
@@ -570,17 +569,13 @@ class Worker:
             return
         self.boot = msgspec.structs.replace(self.boot, cluster=cluster)
         self._advertise_nodes(self.engine)
-        self._enable_features_for_level(cluster)
+        self._follow_member_list(cluster)
         self.link.update_cluster(cluster)
 
-    def _enable_features_for_level(self, cluster: Cluster) -> None:
-        """Enables the features that the cluster's apply level allows."""
+    def _follow_member_list(self, cluster: Cluster) -> None:
+        """Adopts the list's addresses, apply level and splits."""
         self.log.follow(cluster)
         self.engine.level(cluster.level_in_use)
-        self.disk.join_journal(cluster)
-        self.store.set_adjacent_pages(cluster.level >= levels.ADJACENT_PAGES)
-        self.log.enable_bundles(cluster.level >= levels.BUNDLES)
-        self.turns.names_time = cluster.level >= levels.TIMED
         if cluster.splits:
             self.splitter.set_requested_splits(cluster.children)
 

@@ -381,7 +381,7 @@ static int reap_append(nd_wake *w)
 
 static bool is_log_clock_ahead(const nd_wake *w, uint64_t time_ms)
 {
-    return w->log.names_time && nd_engine_newest_timestamp(w->engine) >> 16 > time_ms + SKEW_MS;
+    return nd_engine_newest_timestamp(w->engine) >> 16 > time_ms + SKEW_MS;
 }
 
 /* Returns the timestamp for reads. It is at least that of the last write, unless the clock was set back. */

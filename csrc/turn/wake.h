@@ -44,7 +44,6 @@ typedef struct nd_wake_log {
     uint64_t turn, flying, durable; /* the newest turn that is open, submitted, durable */
     uint64_t segment;               /* the segment being written */
     uint32_t busy;                  /* an append is in flight */
-    uint32_t names_time;            /* entries may carry their expiry time; only Python proposes those */
     /* Records that wait for the next append. C's stay valid until the log is lent again. Python must keep the payloads
      * of its own until `flying` has changed. */
     uint32_t n;

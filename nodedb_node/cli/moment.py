@@ -21,7 +21,6 @@ from nodedb_node.admin.status import vshard_ranges_by_group
 from nodedb_node.cli.ask import AdminClient
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import lock_holder
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.multiraft.snapshot.files import INCOMING
 from nodedb_node.rpc import orders
@@ -67,9 +66,6 @@ class BackupPointFinder:
         if not lock_holder(self._path):
             line = f"{self._path} belongs to one of {len(cluster.nodes)} nodes, and holds only some of the keys"
             raise StartError(ExitCode.USAGE, f"{line}: start the node, so that it can fetch the rest")
-        if cluster.level < levels.GATHERING:
-            line = "a backup of this cluster needs all nodes to have this version: upgrade them, then run"
-            raise StartError(ExitCode.UNAVAILABLE, f"{line} nodedb-node upgrade finish")
         self._require_leaders()
         self._granted, ended = time.monotonic(), threading.Event()
         asking = threading.Thread(target=self._keep_renewing_replica_request, args=(ended,), daemon=True)
@@ -153,10 +149,8 @@ class BackupPointFinder:
     def find(self, cluster: Cluster) -> tuple[int, ...]:
         """Returns each vShard's log index, or () if the local logs are to be taken whole. Raises StartError."""
         is_only_node = len(cluster.nodes) == 1
-        if self._unsaid or (is_only_node and (cluster.level < levels.SPREAD or not lock_holder(self._path))):
+        if self._unsaid or (is_only_node and not lock_holder(self._path)):
             return ()
-        if cluster.level < levels.SPREAD:
-            return self._accept_stale("the cluster's upgrade is not finished")
         why: StartError | str = "the node does not run"
         end = time.monotonic() + ASK_SECONDS
         while lock_holder(self._path) and time.monotonic() < end:

@@ -12,7 +12,6 @@ import hashlib
 import random
 import time
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from nodedb_node import log
@@ -43,11 +42,8 @@ class _DuplicateNode:
 class LivenessMonitor:
     """One control process's view of which other nodes are alive. `tick` is called every second."""
 
-    def __init__(
-        self, boot: BootParams, cluster: Cluster, security: SecurityStore, is_older: Callable[[str], bool]
-    ) -> None:
-        """is_older: whether the node with this id may run a version without SWIM."""
-        self._boot, self._security, self._is_older = boot, security, is_older
+    def __init__(self, boot: BootParams, cluster: Cluster, security: SecurityStore) -> None:
+        self._boot, self._security = boot, security
         self._own = cluster.node_number_for_id(boot.node_id)
         self._codec = DatagramCodec(self._own, boot.life)
         self._detector = FailureDetector(
@@ -99,9 +95,7 @@ class LivenessMonitor:
                 )
         if self._endpoint is not None:
             self._codec.set_secrets(self._shared_secrets_by_node())
-            self._detector.set_members(
-                {number for number, node in self._nodes.items() if not self._is_older(node.node_id)}
-            )
+            self._detector.set_members(set(self._nodes))
 
     def probe_now(self, node_id: str) -> None:
         """Sends the node a liveness probe now."""

@@ -287,7 +287,7 @@ class ControlProcess:
     def _create_failure_detector(self, cluster: Cluster, found: PeerStatusCollector) -> LivenessMonitor:
         from nodedb_node.control.liveness import LivenessMonitor
 
-        liveness = LivenessMonitor(self._boot, cluster, self._catalog.security(), found.is_older)
+        liveness = LivenessMonitor(self._boot, cluster, self._catalog.security())
         self._lane.share, found.opening, found.members = liveness.open, liveness.probe_now, liveness.members
         assert self._finder is not None
         self._finder.replies_elsewhere = liveness.replies_elsewhere

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import NodeId, Process
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import ReapedWorker, Type
@@ -30,8 +29,6 @@ class ReapedWorkerReporter:
 
     def report(self, transport: Transport, cluster: Cluster, process: Process, generation: int) -> None:
         """Sends the notice to all workers of other nodes that share vShards with the reaped one."""
-        if cluster.level < levels.REAPED_WORKERS:
-            return
         reaped = replace(self._boot, role="worker", process=process, generation=generation)
         notice = Message(Type.REAPED, msgspec.msgpack.encode(ReapedWorker(process, reaped.life, reaped.nonce)))
         for node in cluster.nodes:

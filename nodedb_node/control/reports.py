@@ -1,8 +1,8 @@
 """Fetches the other nodes' status reports, and manages the connections between control processes that carry them.
 
 A node asks for reports when the planner or an operator needs them. The connection opens for that, and closes when
-neither side has used it for a few seconds. Nodes of a version without SWIM stay connected, and are asked regularly. A
-node that is alive but not directly reachable is asked through a third node.
+neither side has used it for a few seconds. A node that is alive but not directly reachable is asked through a third
+node.
 
 Invariant: a node that does not answer, or whose answer is old, has no report, and delays a caller only for a moment.
 Does I/O: this process's connections, the clock.
@@ -19,7 +19,6 @@ import msgspec
 
 from nodedb_node.admin.facts import MemberLiveness
 from nodedb_node.ids import CONTROL, NodeId
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.swim.messages import MemberState
 from nodedb_node.rpc import reports
@@ -36,7 +35,7 @@ OPENING_S = 2.0  # longest wait for a connection to open and deliver the first a
 RELAY_S = 3.0  # longest wait for a status report relayed by a third node
 LINGER_S = 6.0  # how long an unused connection stays open
 INTRODUCE_S = 60.0  # how long a node keeps trying to connect to another after either one's address changed
-POLL_S = 5.0  # poll interval for nodes of older versions; status queries also accept reports of this age
+RECENT_S = 5.0  # status queries accept reports of this age
 AGAIN_S = 1.0  # shortest interval between requests that status queries trigger
 FRESH_S = 15.0
 NEVER = float("-inf")
@@ -46,7 +45,6 @@ NEVER = float("-inf")
 class _Peer:
     node: NodeId
     address: Address
-    level: int = levels.UNTOLD  # the log format version (apply level) in the peer's last report
     up: bool = False
     dialled: bool = False  # the transport has been asked to keep the connection open
     opened_s: float = NEVER  # when a caller began to need the connection
@@ -74,12 +72,10 @@ class PeerStatusCollector:
         )
         self._relaying = set[asyncio.Task[None]]()
         self._peers: dict[NodeId, _Peer] = {}
-        self._level = levels.UNTOLD
         self._hub: PeerTransport | None = None
 
     def on_members_changed(self, cluster: Cluster) -> None:
         """Updates the peers and their addresses from the member list."""
-        self._level = cluster.level
         listed = {NodeId(node.node_id): Address(node.host, node.peers) for node in cluster.nodes}
         del listed[NodeId(self._own)]
         for gone in self._peers.keys() - listed.keys():
@@ -106,25 +102,17 @@ class PeerStatusCollector:
         for peer in self._peers.values():
             self._connect_after_address_change(peer)
 
-    def is_older(self, node: str) -> bool:
-        """Whether the node may run a version without SWIM."""
-        return max(self._level, self._peers[NodeId(node)].level) < levels.SWIM
-
     # ---- connections ----
 
     def tick(self) -> None:
         now = time.monotonic()
         for peer in self._peers.values():
-            older = self.is_older(peer.node)
-            if older or now < max(peer.wanted_s + LINGER_S, peer.introduce_until_s):
+            if now < max(peer.wanted_s + LINGER_S, peer.introduce_until_s):
                 if not peer.dialled:
                     self._dial(peer)
             elif self._hub is not None and (now >= peer.used_s + LINGER_S if peer.up else peer.dialled):
                 peer.dialled = False
                 self._hub.release_peer(peer.node, CONTROL)
-            if older and peer.up and now >= peer.asked_s + POLL_S:
-                self._send_report_request(peer)
-                self._reached(peer.node)
 
     def _connect_after_address_change(self, peer: _Peer) -> None:
         if not peer.up:
@@ -155,9 +143,7 @@ class PeerStatusCollector:
         peer.up, peer.report = isinstance(event, PeerUp), None
         if peer.up:
             peer.used_s, peer.introduce_until_s = time.monotonic(), NEVER
-            # Request a report if a caller recently needed one, or if the cluster still allows older versions, as the
-            # peer may have restarted with one.
-            if self._level < levels.SWIM or peer.used_s < peer.wanted_s + LINGER_S:
+            if peer.used_s < peer.wanted_s + LINGER_S:  # a caller has recently needed a report
                 self._send_report_request(peer)
             self._reached(peer.node)
 
@@ -196,7 +182,7 @@ class PeerStatusCollector:
         """Refreshes the status reports cheaply, for frequent callers: waits only for nodes without a recent report."""
         now, lacking = time.monotonic(), []
         for peer in self._peers.values():
-            if peer.report is None or now >= peer.heard_s + POLL_S:
+            if peer.report is None or now >= peer.heard_s + RECENT_S:
                 lacking.append(peer)
             elif now >= peer.asked_s + AGAIN_S:
                 self._keep_connected(peer, now)
@@ -297,4 +283,4 @@ def _cache_report(peer: _Peer, body: bytes) -> None:
     except msgspec.DecodeError:
         peer.report = None  # the peer's version uses a report format that is unknown here
     else:
-        peer.heard_s, peer.level = time.monotonic(), peer.report.level
+        peer.heard_s = time.monotonic()

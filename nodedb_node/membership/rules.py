@@ -18,7 +18,6 @@ from nodedb_node.membership.documents import JoinToken, MembersDocument
 from nodedb_node.membership.placement import planned_replica_nodes
 
 NODES_MAX = 128
-OLD_NODES_MAX = 16  # the node limit below levels.MANY_NODES
 PAIR = 2  # a group with this many replicas has only one voter
 TOKENS_MAX = 64
 USES_MAX = NODES_MAX
@@ -99,9 +98,6 @@ def admit_node(members: MembersDocument, node: Node) -> tuple[MembersDocument, N
     known = cluster.node_number_for_id(node.node_id)
     if not known and len(cluster.nodes) >= NODES_MAX:
         raise Refused(f"the cluster has {NODES_MAX} nodes, which is the limit: remove one, or use larger hosts")
-    if not known and len(cluster.nodes) >= OLD_NODES_MAX and cluster.level < levels.MANY_NODES:
-        line = f"the cluster is limited to {OLD_NODES_MAX} nodes until its upgrade is finished"
-        raise Refused(f"{line}: upgrade all nodes, then run nodedb-node upgrade finish")
     number = known or max([cluster.numbers, *(other.number for other in cluster.nodes)]) + 1
     node = replace(node, number=number)
     others = [other for other in cluster.nodes if other.number != number]
@@ -164,8 +160,6 @@ def without_node(members: MembersDocument, number: int) -> MembersDocument:
 def set_preferred_leader(members: MembersDocument, group: int, number: int) -> MembersDocument:
     """Makes the node the group's preferred leader."""
     cluster = members.cluster
-    if cluster.level < levels.NAMED_LEADERS:
-        raise Refused("nodes of an older version would ignore it: upgrade all, then run nodedb-node upgrade finish")
     require_group_exists(cluster, group)
     node_by_number(cluster, number)
     able = sorted(planned_replica_nodes(cluster, group))
@@ -186,8 +180,6 @@ def clear_preferred_leader(members: MembersDocument, group: int) -> MembersDocum
 def set_backup_follower(members: MembersDocument, number: int, gathers: bool) -> MembersDocument:
     """Makes a node follow every group for a backup, or stop doing so."""
     cluster = members.cluster
-    if gathers and cluster.level < levels.GATHERING:
-        raise Refused("a backup needs all nodes to have this version: upgrade them, then nodedb-node upgrade finish")
     others = tuple(other for other in cluster.gathering if other != number)
     return replace(members, cluster=replace(cluster, gathering=(*others, number) if gathers else others))
 

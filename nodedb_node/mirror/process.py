@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from nodedb_node import log
 from nodedb_node.host.boot import BootParams
 from nodedb_node.lograte import LogRateLimiter
-from nodedb_node.membership import levels
 from nodedb_node.membership.mirrors import UNREACHED, MirroringState, MirroringStatus, MirrorTlsIdentity
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import secure, transitions, wire
@@ -232,8 +231,6 @@ class MirrorProcess:
 
     async def _ensure_certificate_and_secret(self) -> None:
         """Creates the certificate and secret of the mirror port, unless the cluster has them."""
-        if self._node.view.level < levels.MIRRORS:
-            raise Refused("some nodes may not know this yet: upgrade all of them, then run nodedb-node upgrade finish")
         await self._node.update_state(
             lambda state: replace(state, identity=state.identity or secure.new_tls_identity())
         )

@@ -137,7 +137,6 @@ class MultiRaft:
         self.names = names or MemberMap(self.node)
         self.clock = ClusterClock()  # tracks the peers' clocks; the caller reads cluster time from it
         self.declines = False  # this process asks not to be given any leadership
-        self.bundles = True  # every peer understands the C fast path's multi-group messages (bundle.py)
         self.declining: set[NodeNumber] = set()  # peers that asked not to be given any leadership
         self.flapping = FlapDetector(config.flapping_wait_us, config.group.election_min_us)
         self._rng = rng
@@ -273,7 +272,7 @@ class MultiRaft:
 
     def enter_fast_path(self, group: GroupId) -> bool:
         """Hands the group's replication to the C fast path if it is in a steady state. Returns whether it did."""
-        if not self.bundles or group not in self._rafts or group in self._busy or self._stalled:
+        if group not in self._rafts or group in self._busy or self._stalled:
             return False
         if self.fast_path.has_group(group) or group in self.transfers.installing:
             return False

@@ -154,7 +154,7 @@ class RaftLog:
         """Whether a log append is in flight."""
         return self.wake.busy() if self.lent and self.wake is not None else self._appends.busy
 
-    def lend(self, names_time: bool) -> None:
+    def lend(self) -> None:
         """Hands the log over to the C event loop (csrc/turn/wake.h), which then appends and commits without Python.
         Does nothing while Python has pending work. Every method that changes the log first reclaims it with
         take_log_from_fast_path."""
@@ -166,7 +166,6 @@ class RaftLog:
             return
         state = self.wake.state
         self._appends.copy_state_to_c(state)
-        state.names_time = names_time
         state.terms, state.ends = self._alone.terms if alone else ffi.NULL, self._alone.ends
         state.proposed = self._alone.proposed.n if self._alone.proposed else 0
         self.wake.lend_log()
@@ -490,9 +489,7 @@ class RaftLog:
         return self._multi.transfers.progress(group, self._multi.names.lane(group, member))
 
     def follow(self, cluster: Cluster) -> None:
-        """Adopts the cluster's apply level, and updates which remote worker has each group."""
-        if self._snapshot_disk is not None:
-            self._snapshot_disk.level = cluster.level
+        """Updates which remote worker has each group."""
         if moved := self._multi.names.follow(cluster):
             self.take_log_from_fast_path()
             self._multi.lanes_moved(self._now_us(), moved)
@@ -503,12 +500,6 @@ class RaftLog:
         """Starts transferring this process's leaderships to other nodes, because it will exit soon."""
         self._leaving = True
         self.tick()
-
-    def enable_bundles(self, may: bool) -> None:
-        """Sets whether every member's version understands multi-group messages (bundle.py). The default is yes; to
-        change it, call this before the members connect."""
-        self.take_log_from_fast_path()
-        self._multi.bundles = may
 
     def raft(self, group: GroupId) -> Raft:
         """Returns the group's up-to-date Raft state, for reading only."""

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.placement.survey import ClusterView
 
@@ -22,7 +21,7 @@ def agreed_zones(survey: ClusterView) -> tuple[str, ...]:
     hosts = [host for host in survey.hosts.values() if host.number not in survey.lost]
     settings = {host.holdings.leader_zones if host.holdings else None for host in hosts}
     zones = settings.pop() if len(settings) == 1 else None
-    return survey.cluster.leader_zones if zones is None or survey.cluster.level < levels.LEADER_ZONES else zones
+    return survey.cluster.leader_zones if zones is None else zones
 
 
 def describe_problems(survey: ClusterView) -> Iterator[str]:
@@ -31,9 +30,8 @@ def describe_problems(survey: ClusterView) -> Iterator[str]:
     settings = {host.number: host.holdings.leader_zones for host in survey.hosts.values() if host.holdings}
     if differing := [number for number, zones in settings.items() if zones != cluster.leader_zones]:
         in_effect = ", ".join(cluster.leader_zones) or "none"
-        is_upgraded = cluster.level >= levels.LEADER_ZONES
-        condition = "all nodes run with the same value" if is_upgraded else "the upgrade is finished"
-        yield f"leader_zones of node {min(differing)} waits until {condition} (in effect: {in_effect})"
+        waiting = f"leader_zones of node {min(differing)} waits until all nodes run with the same value"
+        yield f"{waiting} (in effect: {in_effect})"
     present = {node.zone for node in cluster.nodes}
     yield from (
         f"leader_zones names zone {zone}, which has no node" for zone in cluster.leader_zones if zone not in present

@@ -13,7 +13,6 @@ from nodedb_node.control import reports as module
 from nodedb_node.control.balancer import PlacementBalancer
 from nodedb_node.control.reports import PeerStatusCollector
 from nodedb_node.ids import CONTROL
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.swim.datagrams import PREFIX
 from nodedb_node.membership.swim.messages import MemberState
@@ -28,8 +27,8 @@ AUTHORITY = Authority()
 
 
 class Host:
-    def __init__(self, stage, node_id, level):
-        self.player, self.level, self.asked = stage.start(node_id), level, 0
+    def __init__(self, stage, node_id):
+        self.player, self.asked = stage.start(node_id), 0
         self.reports = PeerStatusCollector(node_id, lambda _: None)
         self.player.handlers.on_peer = self.reports.on_peer
         self.player.handlers.on_request = self.answer
@@ -37,7 +36,7 @@ class Host:
     def answer(self, arrival):
         self.asked += 1
         self.reports.note_request_from(arrival.peer)
-        self.player.transport.reply(arrival, Answer(reports.encode(NodeReport(level=self.level))))
+        self.player.transport.reply(arrival, Answer(reports.encode(NodeReport())))
 
     def lanes(self):
         return {node for node in NODES if self.player.transport.link_of(node, CONTROL) is not None}
@@ -45,20 +44,19 @@ class Host:
 
 @pytest.fixture(params=CARRIERS)
 def stage(request, monkeypatch):
-    for name, seconds in {"LINGER_S": 0.2, "POLL_S": 0.05, "OPENING_S": 20, "REFRESH_S": 20}.items():
+    for name, seconds in {"LINGER_S": 0.2, "RECENT_S": 0.05, "OPENING_S": 20, "REFRESH_S": 20}.items():
         monkeypatch.setattr(module, name, seconds)
     made = QuicStage(issuer=AUTHORITY, carriers=CARRIERS[request.param])
     yield made
     made.close()
 
 
-def started(stage, *told):
-    """Hosts of these levels, in a cluster that uses the lowest."""
-    hosts = [Host(stage, node_id, level) for node_id, level in zip(NODES, told, strict=False)]
+def started(stage, count):
+    hosts = [Host(stage, node_id) for node_id in NODES[:count]]
     players = enumerate((host.player for host in hosts), 1)
     nodes = tuple(Node(number, one.node_id, one.address.host, 1, 2, one.address.port, 3) for number, one in players)
     for host in hosts:
-        host.reports.on_members_changed(Cluster(CLUSTER, 8, 1, nodes, level=min(told)))
+        host.reports.on_members_changed(Cluster(CLUSTER, 8, 1, nodes))
         host.reports.opened(host.player.transport, None)
     stage.run(lambda: all(len(host.lanes()) == len(hosts) - 1 for host in hosts))
     return hosts
@@ -69,7 +67,7 @@ def tick_until(stage, hosts, condition):
 
 
 def test_lanes_close_at_rest_and_open_for_a_report(stage):
-    hosts = first, second, third = started(stage, levels.SWIM, levels.SWIM, levels.SWIM)
+    hosts = first, second, third = started(stage, 3)
     for asked in (1, 2):
         tick_until(stage, hosts, lambda: all(host.player.transport.drained for host in hosts))
         module.LINGER_S = 20
@@ -79,15 +77,8 @@ def test_lanes_close_at_rest_and_open_for_a_report(stage):
         module.LINGER_S = 0.2
 
 
-def test_an_older_node_keeps_its_lanes_and_is_asked_regularly(stage):
-    hosts = first, _, older = started(stage, levels.SWIM, levels.SWIM, levels.SWIM - 1)
-    tick_until(stage, hosts[:2], lambda: first.lanes() == {NODES[2]} and older.asked > 10)
-    assert [first.reports.is_older(node) for node in NODES[1:3]] == [False, True]
-    assert first.reports.recent_reports()[NODES[2]].level == levels.SWIM - 1
-
-
 def test_datagrams_share_the_port_with_a_lane(stage):
-    hosts = started(stage, levels.SWIM, levels.SWIM)
+    hosts = started(stage, 2)
     for sender, receiver in (hosts, hosts[::-1]):
         heard, sent = [], [PREFIX + bytes([n]) * 70 * n for n in range(20)]
         receiver.player.endpoint.listen(PREFIX, lambda *what, heard=heard: heard.append(what))
@@ -143,7 +134,7 @@ def test_the_planners_measurements_pass_to_other_nodes_and_a_worker_long_down_lo
 
 
 def test_a_node_behind_a_cut_link_reports_through_a_third_one(stage):
-    first, second, third = started(stage, levels.SWIM, levels.SWIM, levels.SWIM)
+    first, second, third = started(stage, 3)
     first.player.transport.forget(NODES[2])
     first.reports.members = lambda: {
         NODES[1]: MemberLiveness(MemberState.ALIVE, 9),

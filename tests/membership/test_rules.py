@@ -128,19 +128,13 @@ def test_who_gathers_all_groups_is_known_until_it_ends_or_goes() -> None:
         == rules.without_node(both, 2).cluster.gathering
         == (4,)
     )
-    older = replace(now, cluster=replace(now.cluster, level=levels.GATHERING - 1))
-    assert rules.set_backup_follower(older, 2, False) == older
-    with pytest.raises(Refused, match="upgrade finish"):
-        rules.set_backup_follower(older, 2, True)
 
 
-@pytest.mark.parametrize(("level", "most", "why"), [(7, 16, "upgrade finish"), (levels.OWN, 128, "is the limit")])
-def test_a_full_cluster_refuses_another_node_but_not_one_that_asks_again(level: int, most: int, why: str) -> None:
-    now, token = members(1, uses=200)
-    now = replace(now, cluster=replace(now.cluster, level=level))
+def test_a_full_cluster_refuses_another_node_but_not_one_that_asks_again() -> None:
+    (now, token), most = members(1, uses=200), 128
     joiners = [Node(0, f"{number:040x}", f"10.0.1.{number}", 1, 2, 3, 4) for number in range(most)]
     for joiner in joiners[1:]:
         now, _ = rules.add_node_using_token(now, token, joiner, NOW)
     assert len(now.cluster.nodes) == most and rules.add_node_using_token(now, token, joiners[1], NOW)[0] == now
-    with pytest.raises(Refused, match=f"{most} nodes.*{why}"):
+    with pytest.raises(Refused, match=f"{most} nodes, which is the limit"):
         rules.add_node_using_token(now, token, joiners[0], NOW)

@@ -116,19 +116,6 @@ def test_learners_follow_a_group_that_c_runs_and_do_not_count() -> None:
     cluster.until(lambda: process.committed[0] > before)
 
 
-def test_python_keeps_the_groups_while_a_member_may_be_of_a_version_that_knows_no_bundles() -> None:
-    cluster = FastPathCluster(3, 1)
-    for process in cluster.processes.values():
-        process.multi.bundles = False
-    cluster.until(cluster.led)
-    for _ in range(5):
-        cluster.propose(0, b"a")
-        cluster.step()
-        assert not cluster.held()
-    cluster.until(cluster.led)
-    assert payloads(cluster, 0) == [[b"a"] * 5] * 3
-
-
 def body(*, prev: int = 4, last: int = 5, entries: int = 1, kind: int = 1, group: int = 0, data: bytes = b"x") -> bytes:
     row = MESSAGE.pack(group, kind, 0, entries, 0, 0, 2, 1, prev, last, 3, 0)
     return BODY.pack(1, 0) + row + PART.pack(len(data), 2) + data

@@ -78,7 +78,7 @@ class Pair:
         self.rows = {node: Rows() for node in (1, 2)}
         self.logs = {node: self._opened(node) for node in (1, 2)}
         for node, log in self.logs.items():
-            log.enable_bundles(False)
+            log._multi.enter_fast_path = lambda group: False  # the lane carries only Python's messages
             log.connect(_Lane(self, node))
             log.lane_up(NodeNumber(3 - node), 1)
 

@@ -14,7 +14,6 @@ from nodedb_node.native.scrub import lacks_checksums
 from nodedb_node.native.store import DAMAGED, Store
 from nodedb_node.storage.audit import FILE_MARK
 from workers.shard.rebuild import has_space_to_rebuild
-from workers.shard.recovery import enable_page_checksums
 from workers.shard.scrub import Scrubber
 
 SPACE_MARGIN = 1.25  # a rebuild is tried again with this much more space, so that the worker does not restart in a loop
@@ -43,12 +42,12 @@ class StoreHealth:
         config = boot().config.store
         rate = config.scrub_bytes_per_s / boot().workers
         self.scrubber = Scrubber(store, boot().worker_dir, config.scrub_interval_s, rate, metrics)
-        enable_page_checksums(boot(), store)
+        store.use_checksums()
 
     def check_disk_errors(self) -> None:
         """Raises OSError if the worker must restart, which in a cluster rebuilds a damaged file."""
         boot, store, metrics = self._boot(), self._store, self._metrics
-        metrics.store_lacks_checksums = not enable_page_checksums(boot, store) or lacks_checksums(store)
+        metrics.store_lacks_checksums = not store.use_checksums() or lacks_checksums(store)
         self.scrubber.step()
         damaged = set(store.damaged())
         if new := sorted(damaged - self._reported):

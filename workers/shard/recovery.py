@@ -20,7 +20,6 @@ from nodedb_node.host.budget import WorkerMemoryBudget, compute_worker_limits
 from nodedb_node.host.datadir import make_dirs
 from nodedb_node.ids import Group, GroupId, NodeNumber
 from nodedb_node.lmdb_format import create_empty_file
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.multiraft import start
 from nodedb_node.multiraft.log import RaftLog
@@ -79,9 +78,9 @@ def open_store(boot: BootParams, splits: Mapping[int, int] | None = None) -> Sto
             pause_us=config.pause_us,
         )
     )
-    store.set_adjacent_pages(boot.cluster is None or boot.cluster.level >= levels.ADJACENT_PAGES)
+    store.set_adjacent_pages(True)
     if splits is not None:
-        enable_page_checksums(boot, store)
+        store.use_checksums()
     store.start_fetching(config.fetch_threads, config.fetch_delay_us)
     child.CpuAffinity(boot).pin_background_thread(store.checkpoint_thread(), own_core=False)
     for group, vshards in worker_groups_after_splits(
@@ -98,8 +97,7 @@ def _new_store_page_bytes(boot: BootParams, path: str) -> int | None:
         return boot.config.store.page_bytes
     disk = os.statvfs(path)
     has_room = disk.f_blocks * disk.f_frsize >= boot.workers * LARGE_PAGES_DISK_BYTES_MIN
-    may_roll_back = boot.cluster is not None and boot.cluster.level < levels.LARGE_PAGES
-    return LARGE_PAGE_BYTES if has_room and supports_large_pages() and not may_roll_back else None
+    return LARGE_PAGE_BYTES if has_room and supports_large_pages() else None
 
 
 def open_or_rebuild_store(boot: BootParams) -> Store:
@@ -131,11 +129,6 @@ def set_aside_worker(boot: BootParams, damage: str) -> bool:
         make_dirs(os.path.join(boot.worker_dir, part))
     log.error("the worker starts empty, and the other nodes refill it", why=damage, old_files=old_files)
     return True
-
-
-def enable_page_checksums(boot: BootParams, store: Store) -> bool:
-    """Has the store write checksums unless the node may still go back to an older version. Returns whether it does."""
-    return (boot.cluster is None or boot.cluster.level >= levels.CHECKSUMS) and store.use_checksums()
 
 
 def read_checkpointed_splits(store: Store) -> SplitTable:

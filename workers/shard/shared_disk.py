@@ -5,8 +5,6 @@ from typing import Any
 
 from nodedb_node import log
 from nodedb_node.host.boot import BootParams
-from nodedb_node.membership import levels
-from nodedb_node.membership.cluster import Cluster
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.native import background, wake
 from nodedb_node.native.walio import JournalLink, create_journal_timer
@@ -16,7 +14,6 @@ from nodedb_node.storage.directory import LogDirectory
 class SharedDisk:
     def __init__(self, boot: BootParams, metrics: Any) -> None:
         self._boot, self._metrics = boot, metrics
-        self._unjoined: tuple[LogDirectory, JournalLink] | None = None
 
     def attach_log(self, directory: LogDirectory, opened: RaftLog) -> None:
         """Call it after recovery, which should wait for no turn."""
@@ -29,14 +26,7 @@ class SharedDisk:
         timer, always = create_journal_timer(), boot.config.wal.journal == "on"
         for fd in (bells[boot.worker], timer):
             opened.wake.watch(fd, wake.DISK | wake.EDGE)
-        self._unjoined = directory, JournalLink(mmap.mmap(memory, 0), bells, timer, boot.worker, always, self._metrics)
-        self.join_journal(boot.cluster)
-
-    def join_journal(self, cluster: Cluster | None) -> None:
-        """Joins the node's journal, once, unless the node may still go back to a version without one."""
-        if self._unjoined is None or (cluster is not None and cluster.level < levels.JOURNAL):
-            return
-        (directory, link), self._unjoined = self._unjoined, None
+        link = JournalLink(mmap.mmap(memory, 0), bells, timer, boot.worker, always, self._metrics)
         try:
             directory.join_journal(link)
         except OSError as error:

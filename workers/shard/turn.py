@@ -77,7 +77,7 @@ class CommitLog(Protocol):
     def wake(self) -> NativeEventLoop | None:
         """The C fast path that can drive this log."""
 
-    def lend(self, names_time: bool) -> None:
+    def lend(self) -> None:
         """Hands the log to the C fast path, unless Python has pending work that C does not know of."""
 
     def take_log_from_fast_path(self) -> None:
@@ -148,7 +148,6 @@ class TurnRunner:
         self._now_us = now_us
         self._wall_ms = wall_ms
         self._draw_seed = draw_seed
-        self.names_time = True  # all nodes support entries that carry an explicit time for expiry
         self._named = False  # the latest entries carried an explicit time for expiry
         self._idle_work: list[Callable[[], None]] = []
         self._lanes: PeerTransport | None = None
@@ -217,7 +216,7 @@ class TurnRunner:
             return
         self._wake.notify_on_commit(self._hooks.awaits_commits)
         if not (self._idle_work or self._named):
-            self._log.lend(self.names_time)
+            self._log.lend()
 
     def _run_in_c(self, what: int) -> None:
         """Runs one turn in C, then handles the remaining work in Python."""
@@ -374,7 +373,7 @@ class TurnRunner:
 
     def _timestamps_run_ahead(self, wall_ms: int) -> bool:
         """Whether entry timestamps are too far ahead of the clock, so that expiry must use the clock instead."""
-        return self.names_time and self._hlc.is_ahead_of_wall(wall_ms)
+        return self._hlc.is_ahead_of_wall(wall_ms)
 
     def _run_turn(self, rung: int) -> None:
         if self._log.lent:

@@ -13,11 +13,8 @@ from itertools import chain
 from typing import Protocol
 
 from nodedb_node.host.datadir import make_dirs, sync_dir
-from nodedb_node.membership import levels
 from nodedb_node.multiraft.snapshot.messages import Manifest
 from nodedb_node.multiraft.snapshot.spools import (
-    MAGIC,
-    MAGIC_BYTES_DIGEST,
     STEP_BYTES,
     IncomingSnapshotFile,
     OutgoingSnapshotFile,
@@ -49,7 +46,6 @@ class SnapshotFiles:
         """floor_bytes: free disk space that snapshots must leave for the write-ahead log."""
         self._path, self._store, self._vshards_of, self._floor_bytes = path, store, vshards_of, floor_bytes
         self.splits: GroupSplits | None = None
-        self.level = 0
         make_dirs(path)
         self._spools: dict[tuple[int, int, bytes], OutgoingSnapshotFile] = {}
         self._incoming: dict[int, IncomingSnapshotFile] = {}
@@ -83,8 +79,7 @@ class SnapshotFiles:
         yield from self._await_checkpoint(group, index)
         self._number += 1
         spool = OutgoingSnapshotFile(os.path.join(self._path, f"{SPOOL}{group}-{self._number}"), self._floor_bytes)
-        magic = MAGIC if self.level >= levels.SNAPSHOT_CHECKSUMS else MAGIC_BYTES_DIGEST
-        yield from spool.build(self._store, group, list(self._vshards_of(group)), chunk_bytes, magic)
+        yield from spool.build(self._store, group, list(self._vshards_of(group)), chunk_bytes)
         assert spool.manifest is not None
         key = _snapshot_file_key(spool.manifest)
         if key in self._spools:

@@ -26,7 +26,8 @@ from nodedb_node.native import kernels
 from nodedb_node.native.move import GroupInstaller, VShardSnapshot, VShardSummary
 from nodedb_node.native.store import GROUP_STATE_BYTES_MAX, PAGE_POLL_S, GroupHeader, Store
 
-# The two formats differ only in the manifest's digest, which covers all bytes or only the checksum of each chunk.
+# The formats differ only in the manifest's digest, which covers all bytes or only the checksum of each chunk. The first
+# is only read: an old release may have left an incoming file that is not installed yet.
 MAGIC_BYTES_DIGEST, MAGIC = b"NDSNAP01", b"NDSNAP02"
 # File header: magic, group, vShard count, last log index, its term, length of the Raft state that follows.
 HEAD = struct.Struct("<8sIIQQI4x")
@@ -65,9 +66,7 @@ class OutgoingSnapshotFile:
         self._fd = -1
         self.manifest: Manifest | None = None
 
-    def build(
-        self, store: Store, group: int, vshards: list[int], chunk_bytes: int, magic: bytes = MAGIC
-    ) -> Iterator[None]:
+    def build(self, store: Store, group: int, vshards: list[int], chunk_bytes: int) -> Iterator[None]:
         """Writes the snapshot file in steps, and then sets `manifest`. Its configuration is left empty, for Raft to
         supply.
 
@@ -80,7 +79,7 @@ class OutgoingSnapshotFile:
         self._write_back = PacedWriteBack(fd)
         try:
             digest, size_bytes = _Digest(), 0
-            for chunk in _split_into_chunks(_encode_snapshot(store, group, vshards, header, magic), chunk_bytes):
+            for chunk in _split_into_chunks(_encode_snapshot(store, group, vshards, header), chunk_bytes):
                 if chunk:
                     _require_free_space(fd, len(chunk), self._floor_bytes, self._path)
                     _pwrite_all(fd, chunk, size_bytes)
@@ -290,11 +289,9 @@ def _split_into_chunks(pieces: Iterable[bytes], chunk_bytes: int) -> Iterator[by
     yield b"".join(parts)
 
 
-def _encode_snapshot(
-    store: Store, group: int, vshards: list[int], header: GroupHeader, magic: bytes
-) -> Iterator[bytes]:
+def _encode_snapshot(store: Store, group: int, vshards: list[int], header: GroupHeader) -> Iterator[bytes]:
     """Yields the snapshot's bytes in pieces, read from the store."""
-    head = HEAD.pack(magic, group, len(vshards), header.applied_index, header.applied_term, len(header.state))
+    head = HEAD.pack(MAGIC, group, len(vshards), header.applied_index, header.applied_term, len(header.state))
     yield head + header.state
     for vshard in vshards:
         while (opened := _try_open_vshard(store, vshard)) is None:

@@ -79,8 +79,6 @@ class SnapshotDisk(Protocol):
     """The disk operations of snapshots. Every call may raise OSError: the disk is full or has failed, or the manifest
     is not known here."""
 
-    level: int  # the cluster's apply level, which selects the format of new snapshots
-
     def build_snapshot(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
         """Makes a snapshot, in steps, from a checkpoint at `index` or later. Then made(group) returns its manifest,
         without a configuration."""
