@@ -145,7 +145,7 @@ static int drop_database(nd_cmd *c, uint32_t db)
     return rows < 0 ? rows : (int)f.n;
 }
 
-/* nd.dropdb db: reads the whole vShard. It serves old logs, and clusters whose apply level lacks nd.dropkeys. */
+/* nd.dropdb db: reads the whole vShard. Only old logs have it. */
 void cmd_nd_dropdb(nd_cmd *c)
 {
     int rows = drop_database(c, database_arg(c, 1));

@@ -7,7 +7,6 @@ from contextlib import closing
 
 import numpy as np
 
-from nodedb_node.membership import levels
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage.cache import CacheManager
 from workers.engines.graph.storage.changes import UncommittedChanges
@@ -175,7 +174,7 @@ class Process:
 
     def __init__(self, rows=None, cache_bytes=64 << 20, name=b"g"):
         self.rows, self.name, self.time_ms = rows or Rows(), name, 0
-        self.level, self.journal_bytes_max = levels.OWN, 128 << 20
+        self.journal_bytes_max = 128 << 20
         self.store, self.caches = MemoryStore(self.rows), CacheManager(cache_bytes, threading.Lock())
         self.writer = Writer(self.store, self.caches, self)
 

@@ -15,7 +15,6 @@ class Host:
     def __init__(self, rows, peers=0):
         self.rows_max, self.checks_left = 2_000_000, 1 << 62
         self.gathered_bytes_max = 1 << 20
-        self.dense_replies = True
         self.random = random.Random(0).random
         self.peers = {number: (Process(rows), SuperstepServer()) for number in range(peers)}
         self.answered = 0  # Requests that the other processes have answered.

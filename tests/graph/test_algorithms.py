@@ -122,10 +122,9 @@ def test_a_negative_weight_is_refused():
         )
 
 
-@pytest.mark.parametrize("dense", [False, True])
-def test_ranks_and_components_are_the_same_with_the_replies_of_older_versions(dense):
+def test_ranks_and_components_are_right_with_the_replies_of_other_processes():
     graph, model = random_graph(random.Random(run_seed()), nodes=60, edges=70, parts=4, peers=2)
-    graph.host.dense_replies, graph.host.gathered_bytes_max = dense, 0
+    graph.host.gathered_bytes_max = 0
     ranks = graph("CALL algo.pageRank(null, null) YIELD node, score RETURN id(node), score")
     assert dict(ranks) == pytest.approx(nx.pagerank(model, weight=None, tol=1e-12, max_iter=1000), abs=1e-5)
     found = graph("CALL algo.WCC() YIELD node, componentId RETURN id(node), componentId")

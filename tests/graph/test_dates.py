@@ -83,11 +83,3 @@ def test_they_are_stored_merged_and_grouped_by_other_processes():
     rows = graph("MATCH (e:E) WHERE e.day.year > 2000 RETURN e.day, e.spans, count(*) ORDER BY e.day DESC")
     assert repr(rows) == "[(Date(2021-01-01), [Duration(P1M)], 4), (Date(2020-01-01), [Duration(P1M)], 4)]"
     assert graph.host.answered
-
-
-def test_they_are_not_stored_while_older_versions_may_read_the_graph():
-    graph = Session()
-    graph.process.level = 8
-    with pytest.raises(GraphError, match="upgrade finish"):
-        graph("CREATE ({days: [[date()]]})")
-    assert graph.value("CREATE (n {year: date().year}) RETURN n.year") == 2023

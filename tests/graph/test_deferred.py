@@ -76,13 +76,6 @@ def test_indexed_edges_are_deleted_at_once(graph):
     assert anchor(graph).ghosts == 1 and graph("MATCH ()-[e:S {w: 1}]->() RETURN e") == []
 
 
-def test_nothing_is_deferred_during_an_upgrade(graph):
-    graph.process.level = 11
-    graph("MATCH (h:Hub) DELETE h")
-    declare(graph)
-    assert anchor(graph).ghosts == anchor(graph).unfilled_indexes == 0
-
-
 @pytest.mark.parametrize("automatic_steps", [0, 2, 9])
 def test_an_index_follows_the_writes_between_its_steps(graph, automatic_steps):
     if automatic_steps:

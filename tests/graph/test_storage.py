@@ -397,16 +397,6 @@ def test_edges_are_counted_and_found_after_an_older_version_has_written():
     assert later.read(lambda graph: [graph.count_edges(name) for name in ("R", "S", "T", None)]) == [1, 2, 0, 3]
 
 
-def test_nothing_that_older_versions_must_keep_up_is_written_during_an_upgrade():
-    process = Process()
-    process.level = 8
-    process.write(create(a=1))
-    process.write(lambda graph: graph.create_index(Index(IndexKind.RANGE, NODE, "P", "a")))
-    process.write(lambda graph: graph.load_edges("R", np.tile([0, 0], (2000, 1)), None))
-    kinds = {cell[:1] for fields in process.rows.hashes.values() for cell in fields}
-    assert not process.read(lambda graph: graph.indexes()[0].ordered) and not kinds & {layout.PAGE, layout.TYPE_MAP}
-
-
 def test_missing_parts_are_not_taken_for_empty_ones():
     process = Process()
     process.write(create())

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from nodedb_node.membership import levels
 from nodedb_node.native.timeouts import derive_timeouts
 from workers import resp
 from workers.engines.registry import EngineCatalog
@@ -16,24 +15,23 @@ from workers.frontend.shared_documents import SharedDocument
 
 
 class Joiner:
-    """Worker 0 of a node whose replica is empty, while the leader has applied 40 entries."""
+    """Worker 0 of a node whose replica is empty, and which cannot reach the leader yet."""
 
     def __init__(self, deadline_ms: int) -> None:
-        self.applied, self.stored, self.holder = 0, (0, b""), Mock()
+        self.leader_reply, self.holder = b"-TRYAGAIN no leader\r\n", Mock(version=0)
         self.behind = asyncio.Event()
-        cluster = SimpleNamespace(level=levels.MANY_NODES - 1, nodes=(1, 2))
+        cluster = SimpleNamespace(nodes=(1, 2))
         boot = SimpleNamespace(worker=0, others=[1], cluster=cluster)
-        host = Mock(boot=boot, engine=Mock(applied=lambda _: (self.applied, 1), timeouts=derive_timeouts(deadline_ms)))
-        host.documents.copies.document = lambda _: self.stored
+        host = Mock(boot=boot, engine=Mock(timeouts=derive_timeouts(deadline_ms)))
+        host.documents.copies.document = lambda _: (0, b"")
         self.shared = SharedDocument(4, EngineCatalog, self.holder, host, self)
 
     async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
-        return b"*1\r\n:40\r\n"
+        self.behind.set()
+        return self.leader_reply
 
     async def ask(self, workers: Any, request: GetSharedDocument, answer: Any) -> list[Any]:
-        if request.applied > self.applied:
-            self.behind.set()
-        return [self.shared.document(request.applied)]
+        return [self.shared.document()]
 
 
 def test_a_new_node_waits_for_the_declarations() -> None:
@@ -43,7 +41,7 @@ def test_a_new_node_waits_for_the_declarations() -> None:
         waiting = asyncio.ensure_future(node.shared.wait_until_loaded())
         await node.behind.wait()
         assert not waiting.done()
-        node.applied, node.stored = 40, (3, b"indexes")
+        node.leader_reply = b"*2\r\n:3\r\n$7\r\nindexes\r\n"
         await waiting
         node.holder.adopt.assert_called_with(3, b"indexes")
 

@@ -387,7 +387,7 @@ class LocalAdmin:
                 return self.scrub(question)
             case requests.FlushScripts():
                 return self.scripts.flush_cache()
-            case requests.GetSharedDocument(number, applied):
-                return self.shared[number].document(applied)
+            case requests.GetSharedDocument(number):
+                return self.shared[number].document()
             case requests.ApplySharedDocument(number, version, data):
                 return self.shared[number].holder.adopt(version, data)

@@ -161,7 +161,6 @@ class GetSharedDocument(Struct, frozen=True, tag="shared"):
     """Reads a shared document (nodedb_node/membership/documents.py) from worker 0. Reply: [version, bytes]."""
 
     number: int
-    applied: int = 0  # the version is -1 until the replica has applied its log up to this index
 
 
 class ApplySharedDocument(Struct, frozen=True, tag="adopt"):

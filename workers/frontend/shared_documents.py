@@ -19,11 +19,9 @@ from typing import Any, Generic, Protocol, TypeVar
 import msgspec
 
 from nodedb_node.host.boot import BootParams
-from nodedb_node.membership import levels
 from nodedb_node.native.engine import Engine
 from workers import resp
 from workers.frontend.requests import ApplySharedDocument, BroadcastSharedDocument, GetSharedDocument, Request
-from workers.shard.backup_barrier import barrier_indexes
 from workers.shard.cluster_documents import SharedDocumentSync, read_from_leader
 from workers.tasks import Tasks
 
@@ -61,8 +59,8 @@ class WorkerCalls(Protocol):
 
 
 def can_read_from_leader(boot: BootParams) -> bool:
-    """Whether there are other nodes, and all of them can answer nd.state.get."""
-    return boot.cluster is not None and len(boot.cluster.nodes) > 1 and boot.cluster.level >= levels.MANY_NODES
+    """Whether there are other nodes, so that the leader may have a newer version."""
+    return boot.cluster is not None and len(boot.cluster.nodes) > 1
 
 
 class SharedDocument(Generic[T]):
@@ -81,11 +79,9 @@ class SharedDocument(Generic[T]):
         self._catching_up = asyncio.Lock()
         self._failed_at = 0.0  # when a request to the leader last failed
 
-    def document(self, applied: int = 0) -> tuple[int, bytes]:
-        """Returns worker 0's (version, contents). The version is -1 until its replica has applied index `applied`."""
+    def document(self) -> tuple[int, bytes]:
+        """Returns worker 0's (version, contents)."""
         assert self._host.documents is not None
-        if self._host.engine.applied(0)[0] < applied:
-            return -1, b""
         return self._host.documents.copies.document(self._number)
 
     async def load_at_start(self) -> None:
@@ -148,25 +144,11 @@ class SharedDocument(Generic[T]):
 
     async def _catch_up_with_leader(self) -> bool:
         """Adopts a version that is at least as new as the leader's is now. Returns False if it cannot be asked."""
-        boot = self._host.boot
-        if boot.cluster is None or not boot.others or boot.cluster.level < levels.SPREAD:
-            return True  # there is no other replica, or the cluster's version does not support the request
-        if can_read_from_leader(boot):
+        if can_read_from_leader(self._host.boot):
             try:
                 self.holder.adopt(*await self._read_from_leader(self.holder.version))
             except resp.ReplyError:
                 return False
-            return True
-        indexes = (await barrier_indexes(partial(self._sessions.call, 0, 0), vshards=1)).indexes
-        if not indexes:
-            return False
-        try:
-            async with asyncio.timeout(self._timeout_s):
-                while (found := await self._read_from_worker_0(indexes[0]))[0] < 0:
-                    await asyncio.sleep(AGAIN_S / 10)
-        except (resp.ReplyError, TimeoutError):  # worker 0 restarts, or stays behind
-            return False
-        self.holder.adopt(*found)
         return True
 
     def broadcast_if_changed(self) -> None:
@@ -199,10 +181,10 @@ class SharedDocument(Generic[T]):
     async def _read_from_leader(self, known: int) -> tuple[int, bytes]:
         return await read_from_leader(partial(self._sessions.call, 0, 0), self._number, known)
 
-    async def _read_from_worker_0(self, applied: int = 0) -> tuple[int, bytes]:
-        found: tuple[int, bytes] = (
-            await self._sessions.ask([0], GetSharedDocument(self._number, applied), tuple[int, bytes])
-        )[0]
+    async def _read_from_worker_0(self) -> tuple[int, bytes]:
+        found: tuple[int, bytes] = (await self._sessions.ask([0], GetSharedDocument(self._number), tuple[int, bytes]))[
+            0
+        ]
         return found
 
     async def send_to_workers(self, version: int, data: bytes) -> None:

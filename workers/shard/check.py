@@ -14,7 +14,6 @@ from typing import Any, Protocol
 from nodedb_node import log
 from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import GroupId
-from nodedb_node.membership import levels
 from nodedb_node.native.check import EXPIRY, MALFORMED, repair
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import Store
@@ -24,7 +23,6 @@ from nodedb_node.storage.check import check_for_time_slice, is_repairable
 from workers import resp
 
 WHY = "it has a damaged key; run nodedb-node check --repair"
-TOO_EARLY = "a repair needs the newer version on every node: run nodedb-node upgrade finish first"
 
 
 class WorkerCalls(Protocol):
@@ -65,10 +63,6 @@ class IntegrityChecker:
 
     async def handle_request(self, order: CheckCollections | ResumeHaltedGroups | Scrub) -> CheckReply | str:
         """Executes a request from control. Returns the result, or an error message."""
-        if (
-            isinstance(order, ResumeHaltedGroups) or (isinstance(order, CheckCollections) and order.repair)
-        ) and self._is_cluster_below_level(levels.REPAIRS):
-            return TOO_EARLY
         try:
             if isinstance(order, Scrub):
                 return CheckReply(scrubs=await self._workers.ask(range(self._boot().workers), order, ScrubState))
@@ -84,15 +78,9 @@ class IntegrityChecker:
                 continue
             if not found.damage & MALFORMED:
                 await self._write_repair(found.vshard, [b"nd.repair", b"%d" % found.part, found.key])
-            elif self._is_cluster_below_level(levels.PURGES):
-                return TOO_EARLY
             else:
                 await self._write_repair(found.vshard, [b"nd.purge", found.key])
         return checked
-
-    def _is_cluster_below_level(self, level: int) -> bool:
-        cluster = self._boot().cluster
-        return cluster is not None and cluster.level < level
 
     async def _resume_groups(self) -> CheckReply:
         await asyncio.gather(*(self._write_repair(group.start, [b"nd.resume"]) for group in self._groups()))

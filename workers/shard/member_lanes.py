@@ -319,7 +319,7 @@ class MemberLanes:
     def relays_to(self, node: int, worker: int) -> list[tuple[int, int]]:
         """If the lane to this worker is down, returns the connected workers of other nodes that have a lane to it."""
         target = lane_number(node, worker)
-        if target in self._up or target not in self._ranges or self._cluster.level < levels.RECEIPTS:
+        if target in self._up or target not in self._ranges:
             return []
         common = max(self._ranges[target].start, self._vshards.start)
         relays = (one for one in sorted(self._up) if node_of(one) != node and common in self._ranges[one])
@@ -557,11 +557,10 @@ class MemberLanes:
         subscribers on all nodes. Replicas of group 0 also announce the versions of the shared documents."""
         news: dict[Type, object] = {Type.SPLITS: known} if (known := self._committed_splits()) else {}
         news |= {Type.LEADERS: self._log.led_replicated_groups(), Type.NOTIFY: self._notifications.wanted}
-        if self._cluster.level >= levels.HEALING:
-            news[Type.DAMAGED] = self._log.replicas.damage_report()
-        if self.comparison is not None and self._cluster.level >= levels.COMPARISON:
+        news[Type.DAMAGED] = self._log.replicas.damage_report()
+        if self.comparison is not None:
             news[Type.HASH_REPORT] = self.comparison.report
-        if any(self._notifications.memory[::2]):  # older versions do not know this message
+        if any(self._notifications.memory[::2]):
             news[Type.MAXMEMORY] = self._notifications.memory
         if (
             self.documents is not None

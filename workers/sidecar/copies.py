@@ -6,7 +6,6 @@ from contextlib import suppress
 
 from nodedb_node.config import ENTRY_BYTES_MAX
 from nodedb_node.host.boot import BootParams
-from nodedb_node.membership.levels import SEARCH_REPLICAS
 from nodedb_node.native.shm import SharedMemory
 from workers.sidecar.link import Refused
 from workers.sidecar.router import ClusterClient
@@ -19,7 +18,7 @@ TOO_LARGE = "TRYAGAIN this node's copy cannot answer, and the reply is too large
 
 
 def has_other_copies(boot: BootParams) -> bool:
-    return boot.cluster is not None and len(boot.cluster.nodes) > 1 and boot.cluster.level >= SEARCH_REPLICAS
+    return boot.cluster is not None and len(boot.cluster.nodes) > 1
 
 
 def other_nodes(boot: BootParams, peers: ClusterClient, turn: int) -> list[Share]:

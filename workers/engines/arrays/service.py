@@ -10,8 +10,6 @@ from typing import Any, ClassVar
 import msgspec
 
 from nodedb_node import log
-from nodedb_node.membership import levels
-from nodedb_node.partition import VSHARDS
 from workers import resp
 from workers.engines.arrays.wire import Command, ForwardReduce, GetLeaders, Hello, Prune, ToWorker, WorkCounts
 from workers.sidecar import on_demand
@@ -19,7 +17,6 @@ from workers.sidecar.dependencies import ARRAYS, missing_package_error
 from workers.sidecar.link import ENDED, ProcessExited, Refused
 from workers.sidecar.manager import OwningWorker
 from workers.sidecar.router import ClusterClient
-from workers.sidecar.wire import Share
 
 BASE_BYTES = 40 << 20  # the memory of an idle process with numpy and zarr
 START_S = 15.0  # the process may take this long to start and import zarr; it keeps the deadline itself afterwards
@@ -81,7 +78,7 @@ class ArrayService:
     def _on_process_request(self, body: bytes) -> Any:
         match msgspec.msgpack.decode(body, type=ToWorker):
             case GetLeaders():
-                return self._reducing_workers()
+                return self._peers.shares()
             case ForwardReduce() as asked:
                 return self._forward_request(asked)
             case WorkCounts() as more:
@@ -89,13 +86,6 @@ class ArrayService:
                     *map(sum, zip(*map(msgspec.structs.astuple, (self._counts, more)), strict=True))
                 )
         return None
-
-    def _reducing_workers(self) -> list[Share]:
-        """Returns the workers that can reduce tiles: only this one, until all nodes support arrays."""
-        boot = self._host.boot
-        if boot.cluster is not None and boot.cluster.level < levels.ARRAYS:
-            return [Share(boot.node_number, int(boot.worker), b"\xff" * (VSHARDS // 8))]
-        return self._peers.shares()
 
     async def _forward_request(self, asked: ForwardReduce) -> msgspec.Raw:
         return msgspec.Raw(await self._peers.ask(asked.share.worker, asked))

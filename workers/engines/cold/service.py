@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from nodedb_node import log
 from nodedb_node.errors import Kind
-from nodedb_node.membership import levels
 from nodedb_node.native.cold import ColdStorageEngine
 from workers.engines.cold import records
 from workers.engines.cold.cleanup import delete_unreferenced
@@ -175,14 +174,10 @@ class ColdStorage:
             await asyncio.sleep(min(pause_s, self._round_s))
             pause_s *= 2
 
-    def _may_archive(self) -> bool:
-        cluster = self._host.boot.cluster
-        return cluster is None or cluster.level >= levels.COLD
-
     async def _scan_vshard(self, vshard: int) -> None:
         """Scans a vShard in batches, and uploads its due parts in one object, or several if they are large."""
         cursor, more, waiting = 0, True, list[PartToArchive]()
-        while more and self._may_archive():
+        while more:
             scanned = self._engine.scan_due_parts(vshard, cursor, self._after_ms)
             waiting += [one for one in records.decode_parts_to_archive(scanned.data) if one.key not in self._needed]
             again, cursor = scanned.again, scanned.cursor

@@ -169,7 +169,6 @@ class QueryEnvironment(Protocol):
 
     rows_max: int  # The maximum number of rows that a query may hold to sort, group, change or return.
     gathered_bytes_max: int  # The memory that an algorithm may use for the edges of other processes.
-    dense_replies: bool  # All graph processes can number the nodes of a reply densely: algorithms/messages.py
 
     def check_deadline(self) -> None:
         """Raises GraphError("Query timed out") once the query's time is over. Called for each batch."""

@@ -38,7 +38,6 @@ class QueryHost:
     def __init__(self, timeout_ms: int, rows_max: int) -> None:
         self.rows_max = rows_max
         self.gathered_bytes_max = 0
-        self.dense_replies = False
         self.deadline = time.monotonic() + timeout_ms / 1000
         self.cluster: ClusterAccess | None = None  # None: the query does all its work in this process.
         self._failed: set[Place] = set()

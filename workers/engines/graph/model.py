@@ -13,7 +13,6 @@ import msgspec
 
 PART_BITS = 12
 PART_NODES = 1 << PART_BITS  # A part holds this many consecutive node ids.
-AFTER_UPGRADE = "once every node is upgraded, and nodedb-node upgrade finish has run"
 CONTENDED = "TRYAGAIN another process keeps writing this graph"
 UNKNOWN_OUTCOME = "UNKNOWN the outcome of this write is not known: read the graph to find out"
 EMPTY_KEY = "ERR Invalid graph operation on empty key"

@@ -26,7 +26,6 @@ from msgspec.structs import replace
 from nodedb_node import log
 from nodedb_node.clocks.system import wall_ms
 from nodedb_node.host import extras
-from nodedb_node.membership import levels
 from workers import resp
 from workers.engines.graph import jobs, replies, wire
 from workers.engines.graph.algorithms.shares import SuperstepServer
@@ -86,7 +85,7 @@ class Process:
         self._shares = SuperstepServer()
         self._commits = self._conflicts = 0
         self._write_ns = Counter[int]()
-        self.level = self.journal_bytes_max = 0
+        self.journal_bytes_max = 0
         self._settings: wire.Configure
         self._caches: CacheManager
         self.ended = asyncio.Event()
@@ -139,7 +138,7 @@ class Process:
                 self._commits = self._conflicts = 0
                 return figures
             case wire.Conditions():
-                self.level, self.journal_bytes_max = request.level, request.journal_bytes_max
+                self.journal_bytes_max = request.journal_bytes_max
                 return None
             case wire.Configure():
                 self._settings = request
@@ -277,9 +276,7 @@ class Process:
         """Runs a read-only job and returns its reply, or None if the graph does not exist."""
         store, own = self._thread_connection(), (self._begin.node, self._begin.worker)
         attempts = READ_ATTEMPTS
-        if self.level >= levels.GRAPH_LOCALITY:
-            job.host.gathered_bytes_max = self._caches.bytes_max // GATHERED_SHARE
-        job.host.dense_replies = self.level >= levels.GRAPH_DENSE_REPLIES
+        job.host.gathered_bytes_max = self._caches.bytes_max // GATHERED_SHARE
         while (anchor := read_anchor(store, name)) is not None:
             job.check_deadline()
             try:

@@ -19,7 +19,6 @@ import msgspec
 
 from nodedb_node.errors import Kind, unreachable_error
 from nodedb_node.host import extras
-from nodedb_node.membership import levels
 from nodedb_node.partition import worker_of_vshard
 from workers import resp
 from workers.engines.graph import registry, wire
@@ -135,17 +134,15 @@ class GraphService:
     async def _run_at_home(self, work: wire.Work, request: wire.Work | wire.MovableWrite) -> bytes:
         """Runs a request that may write beside the home's leader, or here if that has not applied it. `request` is the
         form of `work` for this node's processes."""
-        level, route = self.cluster_apply_level, self._host.page.routes()[home_vshard(work.name)]
-        is_new = isinstance(work, wire.RunQuery) and work.mode is wire.Mode.PROFILE and level < levels.GRAPH_PROFILE
-        if is_new or not route.serving or (route.node, route.worker) == self._own:
+        route = self._host.page.routes()[home_vshard(work.name)]
+        if not route.serving or (route.node, route.worker) == self._own:
             return await self._run_local(request)
-        is_here = route.node == self._own[0]
-        if not is_here and level >= levels.RECEIPTS:
+        if route.node != self._own[0]:
             return await self._write_at_other_node(route.node, int(route.worker), work) or await self._run_local(
                 request
             )
         try:
-            return await self._run_remote(route.node, int(route.worker), request if is_here else work)
+            return await self._run_remote(route.node, int(route.worker), request)
         except UnavailableError:
             return await self._run_local(request)
 
@@ -177,16 +174,10 @@ class GraphService:
             self._waited_s += now - max(began, self._counted_until)  # concurrent waits count once
             self._counted_until = now
 
-    @property
-    def cluster_apply_level(self) -> int:
-        """The apply level that all nodes understand."""
-        cluster = self._host.boot.cluster
-        return levels.OWN if cluster is None else cluster.level_in_use
-
     async def _configured_link(self) -> Link:
         """Returns the link to the graph process, after sending it any changed Conditions. Raises Refused."""
         link = await self._process.ensure_started()
-        conditions = wire.Conditions(self.cluster_apply_level, self._maintenance.journal_bytes_max)
+        conditions = wire.Conditions(self._maintenance.journal_bytes_max)
         if self._told != (link, conditions):
             await link.call(conditions, None)
             self._told = link, conditions

@@ -32,7 +32,6 @@ class Configure(Message, frozen=True):
 class Conditions(Message, frozen=True):
     """Updates the settings that change at run time. It is first sent before any query. Reply: null."""
 
-    level: int  # The cluster's apply level.
     journal_bytes_max: int  # The size limit of each graph's journal.
 
 

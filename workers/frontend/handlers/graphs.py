@@ -10,11 +10,9 @@ from functools import partial
 from typing import Any
 
 from nodedb_node.errors import Kind
-from nodedb_node.membership import levels
 from nodedb_node.native.access import OK
 from workers import resp
 from workers.engines.graph import registry, wire
-from workers.engines.graph.model import AFTER_UPGRADE
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.keyspace import call_each_group
@@ -76,11 +74,7 @@ async def graph_copy_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     names, options = (_check_graph_usable(ctx, argv[1]), _check_graph_usable(ctx, argv[2])), argv[3:]
     if [option.lower() for option in options] not in ([], [b"partition"]):
         return resp.error(SYNTAX)
-    if options and ctx.graphs.cluster_apply_level < levels.GRAPH_LOCALITY:
-        return resp.error(f"ERR PARTITION works only {AFTER_UPGRADE}")
     request = wire.CopyPartitioned(*names) if options else wire.Copy(*names)
-    if ctx.graphs.cluster_apply_level < levels.GRAPH_RENAME:
-        return resp.error(f"ERR GRAPH.COPY works only {AFTER_UPGRADE}")
     return await ctx.graphs.run(request, may_write=True)
 
 

@@ -15,7 +15,6 @@ from nodedb_node.errors import Kind
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import SLOTS, vshard_of_slot
 from workers import resp
-from workers.commands.table import BY_NAME
 from workers.engines.registry import EngineCatalog
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
@@ -180,9 +179,6 @@ async def flushdb(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 async def _drop_database(ctx: HandlerContext, vshard: int, database: bytes) -> None:
     """Deletes a database's keys from a vShard that holds others too. Only the leader searches for them, in steps."""
-    if ctx.search.sidecar.cluster_apply_level < BY_NAME["nd.dropkeys"].level:
-        await call_leader(ctx, vshard, [b"nd.dropdb", database])
-        return
     cursor = b"0"
     while cursor:
         found = await call_leader(ctx, vshard, [b"nd.dbkeys", b"%d" % vshard, database, cursor])

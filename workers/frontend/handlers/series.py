@@ -11,7 +11,6 @@ import itertools
 from collections.abc import AsyncIterator, Iterable
 from typing import NamedTuple, TypeVar
 
-from nodedb_node.membership import levels
 from nodedb_node.native.series import reduce_samples
 from workers import resp
 from workers.frontend.context import HandlerContext
@@ -78,13 +77,10 @@ async def _query_leaders(ctx: HandlerContext, argv: list[bytes]) -> AsyncIterato
     """Queries all groups' leaders, and yields their replies in bounded parts, between which other clients are
     served."""
     head = [b"nd.series", b"%d" % ctx.db, b"%d" % ctx.resp]
-    in_slices = ctx.search.sidecar.cluster_apply_level >= levels.SERIES_SLICES
     left, at_once = list(ctx.covered_groups()), ASKED_FIRST
     while left:  # querying all groups at once could far exceed the client's output limit
         asked, left = left[:at_once], left[at_once:]
-        replies = await call_leaders(
-            ctx, asked, lambda at: [*head, *([b"FROM", b"%d" % at] if in_slices else []), *argv]
-        )
+        replies = await call_leaders(ctx, asked, lambda at: [*head, b"FROM", b"%d" % at, *argv])
         at_once = ASKED_FIRST if sum(len(reply) for _, reply in replies) > SMALL_BYTES else at_once * 4
         for vshards, reply in replies:
             part = resp.decode(reply)

@@ -13,7 +13,6 @@ from itertools import takewhile
 from nodedb_node._native import lib
 from nodedb_node.client import ReplyParser
 from nodedb_node.errors import Kind
-from nodedb_node.membership import levels
 from nodedb_node.routing.table import vshard_of_slot
 from workers import resp
 from workers.frontend.context import HandlerContext
@@ -27,8 +26,6 @@ HEAD = (b"nd.series", b"0", b"2")
 
 
 async def run(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    if ctx.search.sidecar.cluster_apply_level < levels.PROMETHEUS:
-        raise resp.ReplyError(Kind.NEWER.value)
     if ctx.db or len(argv) > ARGUMENTS_MAX:
         raise resp.ReplyError(SYNTAX)
     return await FORMS[argv[1]](ctx, argv)
@@ -38,27 +35,12 @@ async def _match(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     vshard, first, keyword, *labels = argv[2:]
     if keyword != b"LABELS" or not vshard.isdigit() or len(vshard) > DIGITS_MAX:
         raise resp.ReplyError(SYNTAX)
-    form = b"matchsets"
-    if ctx.search.sidecar.cluster_apply_level < levels.LABEL_SETS:
-        form, labels = b"match", _single_values(labels)
     group, parser = _group_of(ctx, int(vshard)), ReplyParser()
-    reply = await call_leader(ctx, group.start, [*HEAD, form, vshard, first, *labels], group.stop)
+    reply = await call_leader(ctx, group.start, [*HEAD, b"matchsets", vshard, first, *labels], group.stop)
     parser.feed(reply)
     (listed,) = parser.take(1) or []
     _check_access(ctx, argv[0], listed[:-1:2])
     return reply
-
-
-def _single_values(labels: list[bytes]) -> list[bytes]:
-    """Returns the name and value of each label that has only one. The caller of nd.match checks the others itself."""
-    pairs: list[bytes] = []
-    while labels:
-        if len(labels) < 3 or not labels[1].isdigit() or len(labels[1]) > DIGITS_MAX:
-            raise resp.ReplyError(SYNTAX)
-        if int(labels[1]) == 1:
-            pairs += labels[0], labels[2]
-        labels = labels[2 + int(labels[1]) :]
-    return pairs
 
 
 async def _page(ctx: HandlerContext, argv: list[bytes]) -> bytes:

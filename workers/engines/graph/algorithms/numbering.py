@@ -57,8 +57,8 @@ class NodeNumbers:
             mask[selected] = True
         return values.tobytes() + np.packbits(mask).tobytes()
 
-    def unpack(self, reply: bytes, kind: str, dense: bool) -> Pairs:
-        bits = len(self.ids) if dense else self._id_limit
+    def unpack(self, reply: bytes, kind: str) -> Pairs:
+        bits = len(self.ids)
         start = len(reply) - (bits + 7) // 8
         mask = np.unpackbits(np.frombuffer(reply, np.uint8, offset=start), count=bits).view(bool)
-        return mask if dense else mask[self.ids], np.frombuffer(reply, kind, start // 8)
+        return mask, np.frombuffer(reply, kind, start // 8)

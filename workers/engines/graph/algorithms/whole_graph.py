@@ -127,7 +127,7 @@ def _rank_distributed(
     graph: Graph, host: QueryEnvironment, subgraph: Subgraph, supersteps: SuperstepCoordinator, numbers: NodeNumbers
 ) -> Ranks:
     """Leaves the edges with their processes, and exchanges the ranks in each iteration."""
-    run, dense = int(host.random() * (1 << 53)), host.dense_replies
+    run = int(host.random() * (1 << 53))
     own: dict[Share, EdgePartition] = {}
     dealt: dict[Share, Ids] = {}
 
@@ -135,7 +135,7 @@ def _rank_distributed(
         def request(share: Share) -> bytes:
             if share not in dealt:
                 dealt[share] = _numbers_in_parts(numbers, share)
-            return encode(Spread(share, run, subgraph, ranks[dealt[share]].astype("<f8").tobytes(), dense))
+            return encode(Spread(share, run, subgraph, ranks[dealt[share]].astype("<f8").tobytes(), dense=True))
 
         def local(share: Share) -> Pairs:
             if share not in own:
@@ -143,9 +143,7 @@ def _rank_distributed(
             return own[share].spread_ranks(ranks[own[share].nodes])
 
         flows = np.zeros_like(ranks)
-        for targets, sums in supersteps.run_superstep(
-            request, lambda reply: numbers.unpack(reply, "<f8", dense), local
-        ):
+        for targets, sums in supersteps.run_superstep(request, lambda reply: numbers.unpack(reply, "<f8"), local):
             flows[targets] += sums
         return flows
 
@@ -160,8 +158,8 @@ def connected_components(graph: Graph, host: QueryEnvironment, subgraph: Subgrap
     if not len(numbers):
         return numbers.ids, numbers.ids
     answers = SuperstepCoordinator(host, np.unique(numbers.ids >> PART_BITS).tolist()).run_superstep(
-        lambda share: encode(Connect(share, subgraph, host.dense_replies)),
-        lambda reply: numbers.unpack(reply, "<i8", host.dense_replies),
+        lambda share: encode(Connect(share, subgraph, dense=True)),
+        lambda reply: numbers.unpack(reply, "<i8"),
         lambda share: EdgePartition(graph, subgraph, share, host.check_deadline).find_components(),
     )
     touched = np.concatenate([np.flatnonzero(mask) for mask, _ in answers])

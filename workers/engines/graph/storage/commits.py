@@ -17,7 +17,6 @@ from typing import Protocol
 import msgspec
 from msgspec.structs import replace
 
-from nodedb_node.membership import levels
 from workers.engines.graph.model import EMPTY_KEY, PART_NODES, UNKNOWN_OUTCOME, GraphError
 from workers.engines.graph.storage import journal, layout
 from workers.engines.graph.storage.layout import Anchor, Cell, Command, GraphKeys, Registration
@@ -53,7 +52,6 @@ class UnknownOutcomeError(GraphError):
 
 
 class Environment(Protocol):
-    level: int  # The apply level of the cluster.
     journal_bytes_max: int
 
     def now_ms(self) -> int:
@@ -261,7 +259,7 @@ class CommitAttempt:
         entry, size = journal.build_append_command(self.keys, anchor.version, token, formers or {})
         anchor = replace(anchor, journal_bytes=anchor.journal_bytes + size)
         commands = [*commands, entry]
-        if formers is None and self._environment.level >= levels.GRAPH_UNDO:
+        if formers is None:
             commands = [(_UNREFUSED.get(name, name), *arguments) for name, *arguments in commands]
         bytes_max = self._environment.journal_bytes_max
         (marked, marked_ms, marked_bytes), now_ms = anchor.mark, self._environment.now_ms()

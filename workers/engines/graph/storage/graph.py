@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 import numpy as np
 from msgspec.structs import replace
 
-from nodedb_node.membership import levels
 from workers.engines.graph.model import (
     PART_BITS,
     PART_NODES,
@@ -50,9 +49,8 @@ def _index_for_constraint(constraint: Constraint, key: str) -> Index:
 
 
 class StoredGraph(GraphWriter):
-    def __init__(self, changes: UncommittedChanges, check_deadline: Callable[[], None], level: int = 0) -> None:
-        """`level` is the cluster's apply level, which only a query that writes needs."""
-        super().__init__(changes, check_deadline, level)
+    def __init__(self, changes: UncommittedChanges, check_deadline: Callable[[], None]) -> None:
+        super().__init__(changes, check_deadline)
         self._first_schema = self.schema
         self.changed_search = False  # The query has changed which search indexes the node must have.
         self.requested_indexes: list[Index] = []  # A later job creates the missing ones, even if this query times out.
@@ -62,7 +60,7 @@ class StoredGraph(GraphWriter):
         self._postings.flush()
         self._trees.flush()
         self._sources.flush()
-        for cell in self._grown_lists if self._level >= levels.GRAPH_ORDER else ():
+        for cell in self._grown_lists:
             lists.update_type_map(self._changes, cell)
         touched = list(self._constrained)
         for first in range(0, len(touched), BATCH):
@@ -128,7 +126,7 @@ class StoredGraph(GraphWriter):
         before = self.schema.text_index(index.entity, index.label) if index.kind is IndexKind.FULLTEXT else None
         search.check_options(index, before.members if before else ())
         self.statistics.indices_created += not index.automatic
-        may_order = index.kind is IndexKind.RANGE and self._level >= levels.GRAPH_ORDER
+        may_order = index.kind is IndexKind.RANGE
         index = replace(index, ordered=may_order and not index.automatic)  # MERGE needs only equality.
         self._register_schema_names(index.entity, index.label, [index.key])
         self.schema = self.schema.with_index(index) if at is None else self.schema.with_index_at(at, index)
@@ -145,7 +143,7 @@ class StoredGraph(GraphWriter):
                 order=all_ids if index.ordered else FILLED.order,
             )
             self._fill_step(number)
-            if not in_steps or self._level < levels.GRAPH_DEFERRED:
+            if not in_steps:
                 self._complete_index(number)
 
     def _range_index(self, index: Index, number: int) -> RangeIndex:

@@ -93,10 +93,6 @@ def _from_extension_type(code: int, data: memoryview) -> Value:
     return Vector(data) if code == _VECTOR else LONG if code == _LONG else temporal.decode(code, data)
 
 
-def has_temporal_value(value: Value) -> bool:
-    return any(map(has_temporal_value, value)) if type(value) is list else type(value) in temporal.TYPES
-
-
 _PLAIN = frozenset({bool, int, float, str})
 _pack = msgspec.msgpack.Encoder().encode
 

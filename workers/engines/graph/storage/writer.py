@@ -143,7 +143,7 @@ class _Batch:
         self._changes.begin_query()
         graph = None
         try:
-            graph = StoredGraph(self._changes, job.check_deadline, self._environment.level)
+            graph = StoredGraph(self._changes, job.check_deadline)
             self._commits.searched = {*self._commits.searched, *graph.schema.search_indexes}
             job.check_deadline()
             return job.run(graph)

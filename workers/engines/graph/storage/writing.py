@@ -11,11 +11,9 @@ from typing import Any
 
 import numpy as np
 
-from nodedb_node.membership import levels
 from workers.engines.graph import ordering
 from workers.engines.graph.access import Ids
 from workers.engines.graph.model import (
-    AFTER_UPGRADE,
     PART_BITS,
     PART_NODES,
     Direction,
@@ -32,7 +30,7 @@ from workers.engines.graph.storage.layout import ALL_NODES, IN, NODE, OUT, Cell,
 from workers.engines.graph.storage.lists import TYPE_BITS
 from workers.engines.graph.storage.reading import GraphReader, entity_record_key, owning_node_and_edge_id
 from workers.engines.graph.storage.schema import NameKind, RangeIndex, Scope, SearchIndex
-from workers.engines.graph.storage.values import FILLED, LONG, Record, has_temporal_value, needs_separate_storage
+from workers.engines.graph.storage.values import FILLED, LONG, Record, needs_separate_storage
 
 PROPERTIES_MAX = 8192  # The limit for one entity, so that its record fits into a commit.
 BATCH = 4096
@@ -49,9 +47,8 @@ def postings_entry_for_entity(entity: Entity) -> tuple[int, int]:
 
 
 class GraphWriter(GraphReader):
-    def __init__(self, changes: UncommittedChanges, check_deadline: Callable[[], None], level: int) -> None:
+    def __init__(self, changes: UncommittedChanges, check_deadline: Callable[[], None]) -> None:
         super().__init__(changes, check_deadline)
-        self._level = level
         if self._counters.by_type is not None:  # Copy the dict, which is shared with the cache.
             self._counters.by_type = dict(self._counters.by_type)
         self._counters.ghosts, self._counters.unfilled = dict(self._counters.ghosts), dict(self._counters.unfilled)
@@ -103,8 +100,6 @@ class GraphWriter(GraphReader):
                 self._constrained[entity] = None
 
     def _set_property(self, entity: Entity, properties: dict[int, Value], key: int, value: Value) -> None:
-        if self._level < levels.GRAPH_DATES and has_temporal_value(value):
-            raise GraphError(f"ERR dates, times and durations can be stored only {AFTER_UPGRADE}")
         long = value is not None and needs_separate_storage(value)
         if properties.get(key) is LONG:
             self._changes.put(layout.long_property_key(*owning_node_and_edge_id(entity), key), value if long else None)
@@ -308,7 +303,7 @@ class GraphWriter(GraphReader):
     def delete(self, entities: Collection[Entity], remember: bool = False) -> None:
         named = [one for one in dict.fromkeys(entities) if not isinstance(one, Edge)]
         nodes = [node for node, exists in zip(named, self.nodes_exist(named), strict=True) if exists]
-        if self._level >= levels.GRAPH_DEFERRED and not remember:
+        if not remember:
             self._make_ghosts(nodes)
         edges = {one.id: one for one in entities if isinstance(one, Edge) and not self._touches_ghost(*one[2:])}
         ordinary = [node for node in nodes if node not in self._counters.ghosts]
