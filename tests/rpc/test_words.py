@@ -91,8 +91,8 @@ def test_the_highest_common_version(ours: tuple[int, int], theirs: tuple[int, in
 
 
 def test_a_greeting_must_match_the_cluster_and_the_certificate() -> None:
-    assert validate(local(), bobs(), BOB, BOB) == 1
-    assert validate(local(), bobs(), None, None) == 1
+    assert validate(local(), bobs(), BOB, BOB) == hello.VERSION_MAX
+    assert validate(local(), bobs(), None, None) == hello.VERSION_MAX
     cases = [
         (bobs(cluster_id=ClusterId("d" * 32)), BOB, None, CloseReason.CLUSTER_MISMATCH),
         (bobs(), ALICE, None, CloseReason.IDENTITY),
