@@ -43,7 +43,7 @@ def test_every_process_answers_on_its_lane(node: Node) -> None:
     for name, address in zip(("control", "worker-0", "worker-1"), lanes(node), strict=True):
         done = ping(node, address)
         assert done.returncode == 0, done.stderr
-        assert f", {name}, start " in done.stdout and "protocol version 1" in done.stdout
+        assert f", {name}, start " in done.stdout and "protocol version 2" in done.stdout
         assert re.search(r"datagrams up to 8900 B", done.stdout) and re.search(r"bulk \d+ MB/s", done.stdout)
 
 

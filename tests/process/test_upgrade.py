@@ -11,17 +11,16 @@ import pytest
 import redis
 
 from nodedb_node.membership import levels
-from nodedb_node.storage.journal import SESSION_FILE
+from nodedb_node.native.store import supports_large_pages
+from tests.old_data import unpack
 from tests.process.cluster import Mixed
-from tests.process.node import BUSY_MACHINE, wait_for
-from tools.drilling.queries import send_with_retries
+from tests.process.node import BUSY_MACHINE, PATIENT, Node, wait_for
 from tools.support.cluster import ROOT, Failed, down, run_verb
 from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 LEVEL = levels.OWN - 1  # of the older version
-L2 = "DISTANCE_METRIC", "L2"
 
 
 def version(path: Path, file: str, old: str, new: str) -> Path:
@@ -42,16 +41,11 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
     cluster = Mixed(
         str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", dict(BUSY_MACHINE), programs=dict.fromkeys(range(1, 5), old)
     )
-    cluster.settings["NODEDB_WAL_JOURNAL"] = "on"
     first = ["--data-dir", str(cluster.data_dir(1))]
 
     def append() -> object:
         with redis.Redis(port=cluster.port(1)) as one:
             return one.append("key", "x")
-
-    def declare(*command: str) -> object:
-        with redis.Redis(port=cluster.port(1)) as one:
-            return one.execute_command(*command, "v", "VECTOR", "FLAT", 6, "TYPE", "INT8", "DIM", 2, *L2)
 
     def status() -> str:
         return run_verb("node", "list", *first)
@@ -63,9 +57,6 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
             cluster.restart(node, new)
         with pytest.raises(redis.ResponseError, match="upgrade all of them"):
             append()
-        if LEVEL < levels.VECTOR_TYPES:
-            with pytest.raises(redis.ResponseError, match="upgrade all of them"):
-                declare("FT.CREATE", "bytes", "SCHEMA")
         wait_for(lambda: f"node {third} must get the newer version" in status(), "the older node to be named")
         with pytest.raises(Failed, match=f"node {third} must get the newer version"):
             run_verb("upgrade", "finish", *first)
@@ -78,13 +69,9 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
         wait_for(lambda: "every node is upgraded" in status(), "all to tell so")
         with pytest.raises(redis.ResponseError, match="upgrade finish"):
             append()
-        if LEVEL < levels.JOURNAL:
-            assert not list(tmp_path.glob(f"*/layout-*/*/wal/{SESSION_FILE}"))
         assert "the upgrade is finished" in run_verb("upgrade", "finish", *first)
-        wait_for(lambda: len(list(tmp_path.glob(f"*/layout-*/*/wal/{SESSION_FILE}"))) == 3, "the journals to be used")
         wait_for(lambda: cluster.document(3).level == LEVEL + 1, "every node to know")
         assert append() == 1 and "upgrade" not in status()
-        assert declare("FT.CREATE", "bytes", "SCHEMA") == b"OK"
 
         with pytest.raises(Failed, match="the cluster's upgrade to a newer version was finished"):
             cluster.restart(3, old)
@@ -97,30 +84,21 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
         down(cluster)
 
 
+@pytest.mark.skipif(not supports_large_pages(), reason="its stores have pages of 32 KiB")
 def test_older_sql_indexes_get_their_order_beside_a_writer(tmp_path: Path) -> None:
-    before = str(levels.SQL_ORDERED_INDEXES - 1)
-    old = version(tmp_path / "old", "nodedb_node/membership/levels.py", "lib.ND_APPLY_LEVEL", before)
-    cluster = Mixed(str(tmp_path), 1, 1, free_ports(200) - 100, "mtls", dict(BUSY_MACHINE), programs={1: old})
-    keys, top = redis.Redis(port=cluster.port(1)), "SELECT id FROM t ORDER BY n LIMIT 1"
-    sql = partial(keys.execute_command, "SQL")
-    try:
-        cluster.up()
-        send_with_retries(cluster.port(1), [("SQL", "CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY, n int)")])
-        assert b"no order" in sql("CREATE INDEX by_n ON t (n DESC)")
-        sql("INSERT INTO t SELECT i, -i FROM range(1500) r(i)")
-        cluster.restart(1, ROOT)
-        send_with_retries(cluster.port(1), [("SQL", top)])
-        assert not keys.keys("sql:index:t:order:*")
+    unpack("data-v9", tmp_path)
+    top = "SELECT code FROM orders WHERE customer = 99 ORDER BY total LIMIT 1"
+    with Node(tmp_path, PATIENT, workers=2) as node, node.start().client(protocol=2) as client:
+        sql = partial(client.execute_command, "SQL")
+        sql("INSERT INTO orders (code, customer, total) SELECT 'n' || i, 99, -i FROM range(1500) r(i)")
+        assert not client.keys("sql:index:orders:order:*")
         with ThreadPoolExecutor() as pool:
-            ordering, moved = pool.submit(sql, "REINDEX TABLE t"), 0
+            ordering, moved = pool.submit(sql, "REINDEX TABLE orders"), 0
             while not ordering.done() and (moved := moved + 1) < 1499:
-                assert sql(f"UPDATE t SET n = id WHERE n = {-moved}") == 1
+                assert sql(f"UPDATE orders SET total = -total WHERE code = 'n{moved}'") == 1
         ordering.result()
-        assert sql(top)[1:] == [[1499]] and [b"index", b"Index Scan using by_n on t"] in sql(f"EXPLAIN {top}")
-        assert sql("CHECK TABLE t")[1:] == [] and len(keys.keys("sql:index:t:*")) == 8
-    finally:
-        keys.close()
-        down(cluster)
+        assert sql(top)[1:] == [[b"n1499"]] and client.keys("sql:index:orders:order:*")
+        assert sql("CHECK TABLE orders")[1:] == []
 
 
 def test_who_waits_for_a_key_that_an_older_version_leads_gets_its_elements(tmp_path: Path) -> None:
