@@ -720,3 +720,11 @@ def test_another_primary_key_takes_names_that_rows_still_have(client, keys, is_i
     assert row_names(keys, "t") == ["1", "2", "3", "5", "6"]
     assert rows(client, "SELECT a FROM t WHERE b > 0 ORDER BY b") == [(2,), (1,), (3,), (4,), (5,)]
     assert not rows(client, "CHECK TABLE t")
+
+
+def test_a_sequence_outlives_the_default_of_its_column(client):
+    client.execute("CREATE TABLE t (a serial, b serial, c serial); INSERT INTO t DEFAULT VALUES")
+    client.execute("ALTER TABLE t ALTER a DROP DEFAULT, ALTER b SET DEFAULT 7, ALTER c DROP DEFAULT, ALTER c TYPE text")
+    assert rows(client, "SELECT nextval('t_a_seq'), nextval('t_b_seq'), nextval('t_c_seq')") == [(2, 2, 2)]
+    client.execute("ALTER TABLE t ALTER a SET DEFAULT nextval('t_a_seq'); DROP SEQUENCE t_c_seq")
+    assert rows(client, "INSERT INTO t (c) VALUES ('x') RETURNING a, b") == [(3, 7)]

@@ -337,6 +337,8 @@ class SchemaDraft:
         if "default" in fields:
             is_own = old.has_sequence and nextval_sequence_name(new.default) == ColumnSequence(table, old).name.lower()
             new = structs.replace(new, generated=SERIAL * is_own, default="" if is_own else new.default)
+            if old.generated and not is_own:  # the sequence outlives the default
+                new = structs.replace(new, sequence=old.sequence or SequenceOptions())
         if not new.not_null and any(one.purpose == PRIMARY and old.name in one.columns for one in table.indexes):
             raise SqlError("42P16", f'column "{old.name}" is in a primary key')
         if "name" in fields and _find_column(table, new.name):
@@ -354,8 +356,10 @@ class SchemaDraft:
     def _change_type(self, table: Table, action: ChangeType) -> None:
         old = _require_column(table, action.name)
         new = self._with_enum_labels(structs.replace(old, **{"enum": "", "labels": (), **action.fields}))
-        if new.has_sequence and new.type not in INTEGERS:
-            raise SqlError("22023", "a column with a sequence must be smallint, integer or bigint")
+        if new.generated and new.type not in INTEGERS:
+            raise SqlError("22023", "a serial or identity column must be smallint, integer or bigint")
+        if new.sequence and new.type not in INTEGERS:
+            new = structs.replace(new, sequence=structs.replace(new.sequence, type=ColumnSequence(table, old).type))
         if generated_from(table, old) or (old.expression and action.using):
             raise unsupported_error(
                 "changing the type of a column that a generated column uses, or of that one by USING"
@@ -425,7 +429,8 @@ class SchemaDraft:
         if action.identity == "ADD" and old.type not in INTEGERS:
             raise SqlError("22023", "an identity column must be smallint, integer or bigint")
         if action.identity == "ADD" and (old.has_sequence or old.default or not old.not_null):
-            raise SqlError("55000", f"{what} must be NOT NULL, and have neither a default nor a sequence")
+            hint = f'drop the sequence "{ColumnSequence(table, old).name}" first' if old.sequence else ""
+            raise SqlError("55000", f"{what} must be NOT NULL, and have neither a default nor a sequence", hint)
         if action.identity in ("SET", "DROP") and not is_identity:
             raise SqlError("55000", f"{what} is not an identity column")
         if action.identity.startswith("DROP"):
