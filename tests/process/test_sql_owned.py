@@ -728,3 +728,19 @@ def test_a_sequence_outlives_the_default_of_its_column(client):
     assert rows(client, "SELECT nextval('t_a_seq'), nextval('t_b_seq'), nextval('t_c_seq')") == [(2, 2, 2)]
     client.execute("ALTER TABLE t ALTER a SET DEFAULT nextval('t_a_seq'); DROP SEQUENCE t_c_seq")
     assert rows(client, "INSERT INTO t (c) VALUES ('x') RETURNING a, b") == [(3, 7)]
+
+
+@pytest.mark.parametrize("key", ["id", "secret", "id, secret"])
+def test_a_dropped_column_leaves_no_value_behind(client, keys, key):
+    def stored():
+        return str([(name, keys.hgetall(name) if keys.type(name) == "hash" else "") for name in keys.scan_iter()])
+
+    client.execute(f"CREATE TABLE t (id int UNIQUE, n int, secret text UNIQUE, PRIMARY KEY ({key}))")
+    client.execute("CREATE TABLE c (id int REFERENCES t (id) ON DELETE CASCADE)")
+    client.execute("INSERT INTO t VALUES (1, 5, 'hush'), (2, NULL, 'hushed'); INSERT INTO c VALUES (1)")
+    client.execute("BEGIN; ALTER TABLE t DROP secret; ROLLBACK")
+    assert rows(client, "SELECT * FROM t ORDER BY id") == [(1, 5, "hush"), (2, None, "hushed")]
+    assert "hush" in stored()
+    client.execute("ALTER TABLE t DROP secret")
+    assert rows(client, "SELECT *, (SELECT count(*) FROM c) FROM t ORDER BY id") == [(1, 5, 1), (2, None, 1)]
+    assert "hush" not in stored()

@@ -76,6 +76,15 @@ class TableRebuilder:
 
         await self._batches.run_over_prefix(table, staging_prefix(table), process_batch)
 
+    async def erase_retired_fields(self, table: Table) -> None:
+        """Removes the values of all dropped columns from the rows. Unless a primary key names the rows, a former one
+        may have left its values in their keys, so they get new ones."""
+        if all(index.number for index in table.indexes):
+            await self.stage_converted_rows(table, table, {})
+            await self.insert_staged_rows(table)
+        else:
+            await self._batches.run_over_rows(table, _delete_retired_fields)
+
     async def copy_to_renamed_table(self, old: Table, table: Table) -> None:
         """Gives a renamed table its rows and their entries. The old keys go with the old name, after the commit."""
         await self._batches.run_over_prefix(table, old.prefix, partial(_copy_rows, old.prefix))
@@ -98,6 +107,12 @@ async def _load_rows(reader: CachingRowReader, keys: list[str]) -> dict[str, Tex
     for key in keys:
         reader.lock(key)
     return {key: row for key in keys if (row := reader.row(key))}
+
+
+async def _delete_retired_fields(reader: CachingRowReader, keys: list[str]) -> None:
+    table = table_being_written(reader)
+    fields = [path.encode() for path in table.retired if path not in table.field_paths]
+    reader.step.commands += [(b"HDEL", key.encode(), *fields) for key in keys]
 
 
 async def _copy_rows(old_prefix: str, reader: CachingRowReader, keys: list[str]) -> None:

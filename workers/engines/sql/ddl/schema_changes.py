@@ -356,6 +356,8 @@ class SchemaChanger:
         try:
             for (before, _), table in zip(changes, published, strict=True):
                 await self._validate_existing_rows(before, table)
+                if len(table.columns) < len(before.columns):
+                    await TableRebuilder(self._batches, self._select, self._dialect).erase_retired_fields(table)
                 for index in _new_indexes(before, table):
                     await self._batches.run_over_rows(table, partial(_build_index, index))
         except SqlError:
