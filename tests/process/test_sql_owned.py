@@ -744,3 +744,28 @@ def test_a_dropped_column_leaves_no_value_behind(client, keys, key):
     client.execute("ALTER TABLE t DROP secret")
     assert rows(client, "SELECT *, (SELECT count(*) FROM c) FROM t ORDER BY id") == [(1, 5, 1), (2, None, 1)]
     assert "hush" not in stored()
+
+
+def test_a_name_in_another_case_changes_nothing(client):
+    client.execute('CREATE TABLE t (id serial PRIMARY KEY, "teamId" int CONSTRAINT "Big" CHECK ("teamId" > 1))')
+    client.execute('CREATE INDEX "byTeam" ON t ("teamId"); INSERT INTO t ("teamId") VALUES (5)')
+    client.execute("ALTER TABLE t DROP IF EXISTS teamid, DROP CONSTRAINT IF EXISTS big; DROP INDEX IF EXISTS byteam")
+    client.execute('DROP TABLE IF EXISTS "T"; ALTER TABLE IF EXISTS "T" DROP id; DROP SEQUENCE IF EXISTS "T_id_seq"')
+    refused = {
+        "42P01": """TRUNCATE "T"; DELETE FROM "T"; INSERT INTO "T" VALUES (2); ALTER TABLE "T" DROP id;
+            SELECT setval('"T_id_seq"', 9); ALTER SEQUENCE "T_id_seq" RESTART; CREATE TABLE c (n int REFERENCES "T")""",
+        "42703": """UPDATE t SET teamid = 7; INSERT INTO t ("ID") VALUES (2); ALTER TABLE t ALTER teamid TYPE text;
+            INSERT INTO t VALUES (1) ON CONFLICT (id) DO UPDATE SET teamid = 7""",
+        "42P07": """CREATE TABLE IF NOT EXISTS "T" (n int); CREATE INDEX IF NOT EXISTS byteam ON t (id);
+            CREATE TABLE IF NOT EXISTS "T" (n int) WITH (prefix = 'n:')""",
+        "42701": "ALTER TABLE t ADD IF NOT EXISTS teamid int",
+        "23514": "INSERT INTO t VALUES (2, 1)",
+        "0A000": """SELECT "A" FROM (SELECT 1 AS a, 2 AS "A") x; WITH "T" AS (SELECT 9 AS id) SELECT id FROM t;
+            SELECT (SELECT "X".id FROM (SELECT 9 AS id) x) FROM t "X"; SELECT -id AS "ID" FROM t ORDER BY id""",
+    }
+    states(client, {text: code for code, texts in refused.items() for text in texts.split(";")})
+    for target in '"T"', "t (teamid)":
+        with pytest.raises(psycopg.ProgrammingError), client.cursor().copy(f"COPY {target} FROM STDIN") as copy:
+            copy.write_row([8, 8] if target == '"T"' else [8])
+    assert rows(client, 'SELECT "T".id AS "ID", "teamId" FROM t AS "T" ORDER BY id') == [(1, 5)]
+    client.execute('DROP INDEX "byTeam"; ALTER TABLE t RENAME "teamId" TO teamid; UPDATE t SET teamid = 7')

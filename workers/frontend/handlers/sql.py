@@ -29,6 +29,7 @@ from workers.engines.sql.parse.scanner import (
     scan,
 )
 from workers.engines.sql.schema import claims
+from workers.engines.sql.schema.names import name_taken_error
 from workers.engines.sql.schema.table import ENUM, ROWS_PREFIX, Table
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import (
@@ -264,10 +265,10 @@ class AuthorizedCatalog:
     def _catalog_after_create(self, user: bytes, schemas: EngineCatalog, wanted: Create) -> EngineCatalog:
         table = wanted.table
         self._require_read_write_access(user, table)
-        if any(other.name.lower() == table.name.lower() for other in schemas.tables):  # names are case-insensitive
-            if wanted.unless_there:
+        if taken := claims.tables_by_name(schemas.tables).get(table.name.lower()):
+            if wanted.unless_there and taken.name == table.name:
                 return schemas
-            raise SqlError("42P07", f'relation "{table.name}" already exists')
+            raise name_taken_error("42P07", "relation", table.name, taken.name)
         self._check_table_limit(schemas)
         if self._service.sidecar.cluster_apply_level < levels.SQL_COLUMNS and any(
             one.unit or one.typed_path for one in table.columns

@@ -50,6 +50,7 @@ from workers.engines.sql.parse.stored_expressions import (
     with_object_renamed,
     without_table_names,
 )
+from workers.engines.sql.schema.names import name_taken_error, spelling_hint
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import (
     BUCKETS,
@@ -149,7 +150,7 @@ class SchemaDraft:
         if has_no_effect and noun == "index" and (owner := self.table_of_index(name)):
             return [(owner.name, action)]
         may_be_sequence = noun == "sequence" or (noun == "table" and (new or has_no_effect))
-        if may_be_sequence and (found := find_sequence(self.tables, name)):
+        if may_be_sequence and (found := find_sequence(self.tables, name)) and found.name == name:
             if has_no_effect:
                 return [(found.table.name, action)]
             if new and found.table.is_table:
@@ -177,11 +178,12 @@ class SchemaDraft:
 
     def find_definition(self, name: str) -> Table | None:
         table = self._tables.get(name.lower())
-        return None if table is None or table.is_dropped else table
+        return None if table is None or table.is_dropped or table.name != name else table
 
     def require_owned_table(self, name: str) -> Table:
         if (table := self.find_definition(name)) is None:
-            raise SqlError("42P01", f'relation "{name}" does not exist')
+            hint = spelling_hint(name, (other.name for other in self.tables))
+            raise SqlError("42P01", f'relation "{name}" does not exist', hint)
         if not table.is_owned:
             message = f'"{name}" is a table over a prefix, whose keys any command may write'
             raise SqlError("0A000", message, "this needs a table that was created without WITH (prefix = …)")
@@ -199,15 +201,22 @@ class SchemaDraft:
         self._tables[table.name.lower()] = changed = structs.replace(table, **fields)
         return changed
 
-    def _is_relation(self, name: str) -> bool:
-        return self.find_definition(name) is not None or self.table_of_index(name) is not None
+    def _relation_like(self, name: str) -> str:
+        """The name of the table or index that has this one in any case, or nothing."""
+        for table in (table for table in self._tables.values() if not table.is_dropped):
+            indexes = [index.name for index in table.indexes if index.purpose != REFERENCE]
+            for taken in (table.name, *indexes, *(index.name for index in table.recorded_indexes)):
+                if taken.lower() == name.lower():
+                    return taken
+        return ""
 
     # ---- tables ----
 
     def _check_name_unused(self, name: str, kind: str) -> None:
-        if self._is_relation(name) or (kind == "sequence" and find_sequence(self.tables, name)):
-            code, what = ("42710", "type") if kind == ENUM else ("42P07", "relation")
-            raise SqlError(code, f'{what} "{name}" already exists')
+        sequence = find_sequence(self.tables, name) if kind == "sequence" else None
+        if taken := sequence.name if sequence else self._relation_like(name):
+            code, noun = ("42710", "type") if kind == ENUM else ("42P07", "relation")
+            raise name_taken_error(code, noun, name, taken)
         if not {*":{}"}.isdisjoint(name):
             raise SqlError("42602", "a table's name is part of its keys, and cannot contain a colon or braces")
 
@@ -262,7 +271,7 @@ class SchemaDraft:
     def alter(self, name: str, action: Action) -> None:
         table = self.require_owned_table(name)
         building = next((index for index in table.indexes if not index.is_ready), None)
-        if building and not (isinstance(action, DropAction) and action.name.lower() == building.name.lower()):
+        if building and not (isinstance(action, DropAction) and action.name == building.name):
             hint = f'wait for it; if its statement was interrupted, drop "{building.name}"'
             raise SqlError("55006", f'an index of "{table.name}" is being built', hint)
         match action:
@@ -307,10 +316,9 @@ class SchemaDraft:
 
     def _add_column(self, table: Table, action: AddColumn) -> None:
         column = action.column
-        if _find_column(table, column.name):
-            if action.unless_there:
-                return
-            raise SqlError("42701", f'column "{column.name}" of relation "{table.name}" already exists')
+        if action.unless_there and _find_column(table, column.name):
+            return
+        _check_column_name_unused(table, column.name, table.columns)
         if len(table.columns) >= COLUMNS_MAX:
             raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
         _check_expression_length(column.default + column.expression)
@@ -341,8 +349,9 @@ class SchemaDraft:
                 new = structs.replace(new, sequence=old.sequence or SequenceOptions())
         if not new.not_null and any(one.purpose == PRIMARY and old.name in one.columns for one in table.indexes):
             raise SqlError("42P16", f'column "{old.name}" is in a primary key')
-        if "name" in fields and _find_column(table, new.name):
-            raise SqlError("42701", f'column "{new.name}" of relation "{table.name}" already exists')
+        if "name" in fields:
+            others = [column for column in table.columns if column != old or new.name == old.name]
+            _check_column_name_unused(table, new.name, others)
         table = self._put_column(table, new)
         if new.name != old.name:
             self._rename_column_uses(table, old.name, new.name)
@@ -472,7 +481,7 @@ class SchemaDraft:
     def _attach_sequence(self, sequence: ColumnSequence, owner: str, name: str) -> ColumnSequence:
         """Implements OWNED BY, which moves a sequence into a column's definition."""
         current = (sequence.table.name, sequence.column.name) if sequence.table.is_table else ("", "")
-        if [*map(str.lower, current)] == [owner.lower(), name.lower()]:
+        if current == (owner, name):
             return sequence
         if (
             sequence.table.is_table
@@ -538,19 +547,19 @@ class SchemaDraft:
         is_relation = wanted.purpose not in (CHECK, REFERENCE)
         own = {one.name.lower() for one in table.indexes} | {one.name.lower() for one in table.checks}
         if wanted.name:
-            if is_relation and self._is_relation(wanted.name):
-                raise SqlError("42P07", f'relation "{wanted.name}" already exists')
+            if is_relation and (taken := self._relation_like(wanted.name)):
+                raise name_taken_error("42P07", "relation", wanted.name, taken)
             if wanted.name.lower() in own:
                 raise SqlError("42710", f'constraint "{wanted.name}" for relation "{table.name}" already exists')
             return wanted.name
         stem = "_".join([table.name, *([] if wanted.purpose == PRIMARY else columns)]).encode()
         endings = (f"_{SUFFIXES[wanted.purpose]}{number or ''}" for number in itertools.count())
         names = (stem[: NAME_BYTES_MAX - len(ending)].decode(errors="ignore") + ending for ending in endings)
-        return next(name for name in names if name.lower() not in own and not self._is_relation(name))
+        return next(name for name in names if name.lower() not in own and not self._relation_like(name))
 
     def _add_constraint(self, table: Table, wanted: Constraint, is_new: bool) -> None:
         """Adds a constraint or an index. `is_new` says that the table has no rows yet."""
-        if wanted.unless_there and self._is_relation(wanted.name):
+        if wanted.unless_there and self._relation_like(wanted.name) == wanted.name:
             return
         if len(table.checks if wanted.purpose == CHECK else [*table.indexes, *table.recorded_indexes]) >= PARTS_MAX:
             raise SqlError("54000", f"a table can have at most {PARTS_MAX} indexes and keys, and as many checks")
@@ -580,8 +589,7 @@ class SchemaDraft:
         index = Index(name, number, names, wanted.purpose, wanted.is_unique, is_new)
         if wanted.expression or wanted.lowered:
             _check_expression_length(wanted.expression)
-            for name in referenced_columns(wanted.expression):
-                _require_column(table, name)
+            _check_columns_exist(table, referenced_columns(wanted.expression))
             index = structs.replace(
                 index, condition=wanted.expression, lowered=wanted.lowered, directions=wanted.directions
             )
@@ -598,8 +606,7 @@ class SchemaDraft:
 
     def _record_index(self, table: Table, wanted: Constraint, index: RecordedIndex) -> None:
         _check_expression_length("".join([*index.expressions, *(options for _, options in index.parts)]))
-        for name in _used_columns(index):
-            _require_column(table, name)
+        _check_columns_exist(table, _used_columns(index))
         parts = [*(text for text, _ in index.parts), *index.included]
         index = structs.replace(index, name=self._choose_constraint_name(table, wanted, [*map(index_part_name, parts)]))
         self._update_table(table, recorded_indexes=[*table.recorded_indexes, index])
@@ -631,7 +638,7 @@ class SchemaDraft:
 
     def _rename_constraint(self, table: Table, old: str, new: str) -> None:
         def apply_rename(parts: list[Any]) -> list[Any]:
-            return [structs.replace(one, name=new) if one.name.lower() == old.lower() else one for one in parts]
+            return [structs.replace(one, name=new) if one.name == old else one for one in parts]
 
         if _find_recorded_index(table, old):
             self._choose_constraint_name(table, Constraint(INDEX, new), [])
@@ -646,16 +653,12 @@ class SchemaDraft:
 
     def _validate_constraint(self, table: Table, name: str) -> None:
         def mark_valid(parts: list[Any]) -> list[Any]:
-            return [
-                structs.replace(part, is_valid=True) if part.name.lower() == name.lower() else part for part in parts
-            ]
+            return [structs.replace(part, is_valid=True) if part.name == name else part for part in parts]
 
         index = _find_index(table, name)
         if index and index.purpose in (PRIMARY, UNIQUE):
             raise SqlError("42809", f'constraint "{name}" is neither a foreign key nor a check constraint')
-        if not (index and index.purpose == REFERENCE) and all(
-            check.name.lower() != name.lower() for check in table.checks
-        ):
+        if not (index and index.purpose == REFERENCE) and all(check.name != name for check in table.checks):
             raise SqlError("42704", f'constraint "{name}" of relation "{table.name}" does not exist')
         table = self._update_table(table, checks=mark_valid(table.checks))
         self._replace_foreign_keys(table, mark_valid(table.foreign_keys))
@@ -668,10 +671,8 @@ class SchemaDraft:
             self._update_table(parent, referrers=[key if one == before else one for one in parent.referrers])
 
     def _remove_constraint(self, table: Table, action: DropAction) -> None:
-        index, checks = (
-            _find_index(table, action.name),
-            [c for c in table.checks if c.name.lower() != action.name.lower()],
-        )
+        index = _find_index(table, action.name)
+        checks = [check for check in table.checks if check.name != action.name]
         if index and action.what == "INDEX" and index.purpose != INDEX and index.is_ready:
             message = f"cannot drop index {index.name} because a constraint on table {table.name} requires it"
             raise SqlError("2BP01", message, "use ALTER TABLE … DROP CONSTRAINT")
@@ -731,21 +732,37 @@ def _with_sequence_name(table: Table, column: Column) -> Column:
 
 
 def _find_column(table: Table, name: str) -> Column | None:
-    return next((column for column in table.columns if column.name.lower() == name.lower()), None)
+    return next((column for column in table.columns if column.name == name), None)
 
 
 def _require_column(table: Table, name: str) -> Column:
     if (column := _find_column(table, name)) is None:
-        raise SqlError("42703", f'column "{name}" of relation "{table.name}" does not exist')
+        hint = spelling_hint(name, table.spelled_names)
+        raise SqlError("42703", f'column "{name}" of relation "{table.name}" does not exist', hint)
     return column
 
 
+def _check_columns_exist(table: Table, names: Iterable[str]) -> None:
+    """Takes the names of an expression, which are in lower case."""
+    for name in names:
+        if name not in table.column_names:
+            _require_column(table, name)
+
+
+def _check_column_name_unused(table: Table, name: str, columns: list[Column]) -> None:
+    for column in columns:
+        if column.name == name:
+            raise SqlError("42701", f'column "{name}" of relation "{table.name}" already exists')
+        if column.name.lower() == name.lower():
+            raise name_taken_error("42701", "column", name, column.name)
+
+
 def _find_index(table: Table, name: str) -> Index | None:
-    return next((index for index in table.indexes if index.name.lower() == name.lower()), None)
+    return next((index for index in table.indexes if index.name == name), None)
 
 
 def _find_recorded_index(table: Table, name: str) -> RecordedIndex | None:
-    return next((index for index in table.recorded_indexes if index.name.lower() == name.lower()), None)
+    return next((index for index in table.recorded_indexes if index.name == name), None)
 
 
 def _check_tuned_parts(table: Table, action: TuneStorage) -> None:

@@ -212,7 +212,11 @@ class SchemaChanger:
             if table is not None and not table.is_dropped:
                 if table.object_kind_name != noun:
                     raise SqlError("42809", f'"{name}" is a {table.object_kind_name}, not a {noun}')
-            elif noun == "sequence" and (sequence := find_sequence((await self._load_draft()).tables, name)):
+            elif (
+                noun == "sequence"
+                and (sequence := find_sequence((await self._load_draft()).tables, name))
+                and sequence.name == name
+            ):
                 of_columns.append(sequence)
             elif (table is None or self._in_transaction_block) and not wanted.if_there:
                 raise SqlError("42704" if noun == ENUM else "42P01", f'{noun} "{name}" does not exist')

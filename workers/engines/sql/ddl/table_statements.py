@@ -13,6 +13,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.owned_ddl import Alter, CreateTable, NamedObjectsStatement, Statement
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
+from workers.engines.sql.schema.names import check_target_names
 from workers.engines.sql.schema.owned_keys import sequence_key
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.transaction import Transaction
@@ -49,7 +50,9 @@ async def drop_prefix_tables(host: DdlSession, names: list[str]) -> None:
 
 
 async def _require_owned_table(host: DdlSession, name: str, verbs: list[str]) -> Table:
-    if not (table := await host.require_table_access(name.lower(), verbs)).is_owned:
+    table = await host.require_table_access(name.lower(), verbs)
+    check_target_names(table, name)
+    if not table.is_owned:
         raise SqlError("0A000", f'"{name}" is a table over a prefix', "it has no indexes, and DELETE removes its rows")
     return table
 
@@ -66,18 +69,18 @@ async def check_or_reindex(host: DdlSession, batches: BatchRunner, statement: Na
 
 async def tables_to_truncate(host: DdlSession, statement: NamedObjectsStatement) -> list[Table]:
     """The tables that TRUNCATE empties, each before those that it refers to."""
-    tables, waiting = dict[str, Table](), [name.lower() for name in statement.names]
+    tables, waiting = dict[str, Table](), [*statement.names]
     named = {*waiting}
     while waiting:
         if (name := waiting.pop()) not in tables:
             tables[name] = table = await _require_owned_table(host, name, ["DELETE"])
-            waiting += (children := [key.child.lower() for key in table.referrers])
+            waiting += (children := [key.child for key in table.referrers])
             if not statement.cascades and (others := [child for child in children if child not in named]):
                 hint = f'truncate "{others[0]}" at the same time, or use CASCADE'
                 raise SqlError("0A000", "cannot truncate a table referenced in a foreign key constraint", hint)
     ordered = list[Table]()
     while tables:
-        parents = {key.parent.lower() for one in tables.values() for key in one.foreign_keys if key.parent != key.child}
+        parents = {key.parent for one in tables.values() for key in one.foreign_keys if key.parent != key.child}
         free = (name for name in tables if name not in parents)
         ordered.append(tables.pop(next(free, next(iter(tables)))))
     return ordered

@@ -17,7 +17,7 @@ from workers.engines.sql.parse.postgres import (
     constant_kind_and_text,
     name_parts,
     parse,
-    table_name,
+    spelled_table_name,
 )
 from workers.engines.sql.parse.scanner import Edit, apply_edits, quote_identifier
 
@@ -28,7 +28,7 @@ BINARY, HOLD = 0x1, 0x20  # bits in a cursor's options
 class Copy:
     """COPY … FROM STDIN, or COPY … TO STDOUT."""
 
-    table: str
+    table: str  # this and the columns keep their capitals
     columns: list[str]
     query: str  # selects the rows to send, or the columns to receive
     incoming: bool
@@ -59,8 +59,9 @@ def parse_copy(statement: Statement, implied: Sequence[str] = ()) -> Copy:
         raise SqlError("0A000", "COPY supports only FROM STDIN and TO STDOUT", "psql's \\copy reads and writes files")
     if "whereClause" in fields:
         raise SqlError("0A000", "COPY does not support WHERE")
-    table, columns = "" if query else table_name(fields["relation"]), column_list(name_parts(fields.get("attlist", ())))
-    columns = columns or [*implied]
+    table = "" if query else spelled_table_name(fields["relation"])
+    columns = name_parts(fields.get("attlist", ())) or [*implied]
+    column_list(columns)  # refuses a repeated name
     query = query or f"SELECT {', '.join(map(quote_identifier, columns)) or '*'} FROM {quote_identifier(table)}"
     options = dict(_parse_copy_option(one["DefElem"]) for one in fields.get("options", ()))
     return Copy(table, columns, query, "is_from" in fields, options)

@@ -87,6 +87,8 @@ class ParsedWrite(NamedTuple):
     write: Insert | Update
     locks: LockMode
     statement: Statement
+    table_spelling: str  # in `write`, the names of the target and its columns are in lower case
+    column_spellings: list[str]
 
 
 @cached_by_text
@@ -94,8 +96,12 @@ def parse(text: str) -> ParsedWrite:
     """Raises SqlError."""
     plain, locks = split_locking_clauses(text)
     statement = postgres.parse(plain)
-    clauses = _WriteParser(statement, {}) if statement.tree else _WriteParser(*mask_expressions(statement))
-    return ParsedWrite(clauses.parse(), locks, statement)
+    masked, replaced = (statement, {}) if statement.tree else mask_expressions(statement)
+    fields = masked.fields
+    targets = [*fields.get("cols", ()), *fields.get("onConflictClause", fields).get("targetList", ())]
+    write = _WriteParser(masked, replaced).parse()
+    columns = [target["ResTarget"]["name"] for target in targets]
+    return ParsedWrite(write, locks, statement, fields["relation"]["relname"], columns)
 
 
 def _refuse_if(is_given: object, what: str) -> None:

@@ -157,9 +157,14 @@ def name_parts(parts: Sequence[Tree]) -> list[str]:
 
 def table_name(relation: Tree) -> str:
     """Returns a RangeVar's table name in lower case. Raises SqlError."""
+    return spelled_table_name(relation).lower()
+
+
+def spelled_table_name(relation: Tree) -> str:
+    """Raises SqlError."""
     if (schema := relation.get("catalogname") or relation.get("schemaname") or "public").lower() != "public":
         raise SqlError("3F000", f'schema "{schema}" does not exist: all tables are in the schema public')
-    return str(relation["relname"]).lower()
+    return str(relation["relname"])
 
 
 def column_list(given: Sequence[str]) -> list[str]:

@@ -163,10 +163,11 @@ class Dispatcher:
 
     async def copied_columns(self, table: str) -> list[str]:
         """The table's other columns, if it has generated ones."""
+        table = table.lower()
         tables = await self.session.tables(frozenset([table])) or await self.session.tables()
         stored = ((schema.metadata or {}).get(DEFINITION) for name, schema in tables.items() if name.lower() == table)
         columns = [column for data in stored if data for column in msgpack.decode(data, type=Table).columns]
-        return [one.name.lower() for one in columns if not one.expression] * any(one.expression for one in columns)
+        return [one.name for one in columns if not one.expression] * any(one.expression for one in columns)
 
     async def infer_parameter_types(self, text: str, count: int) -> list[int]:
         """The types that the parameters should have."""

@@ -71,6 +71,7 @@ class Relation(NamedTuple):
     is_table: bool = False
     number: int = 0  # it exceeds those of the relations that this one can see; 0 for what is not in FROM
     is_hidden: bool = False  # it precedes a subquery without LATERAL, so only duckdb lets that use it
+    spelling: str = ""  # `alias` with its capitals
 
 
 class Scope(NamedTuple):

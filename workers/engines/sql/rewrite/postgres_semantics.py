@@ -76,6 +76,7 @@ from workers.engines.sql.rewrite.padding import pad_in_query
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
 from workers.engines.sql.rewrite.select_parts import called_name, is_aggregate_call, is_volatile_call, own_expressions
 from workers.engines.sql.rewrite.signatures import common_type, resolve
+from workers.engines.sql.rewrite.spellings import Spellings
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
     BOOLEAN,
@@ -120,6 +121,7 @@ class QueryContext(NamedTuple):
     is_strict: bool = False  # it refuses mixed types that a default or a check of an earlier version may have
     is_catalog: bool = False
     row_keys: Mapping[str, tuple[str, ...]] = {}  # the columns that identify a row, by its table's folded name
+    quoted: frozenset[str] = frozenset()  # the names that keep their capitals
 
 
 class Rewriter:
@@ -129,6 +131,7 @@ class Rewriter:
         """`now` is the constant that tells when the transaction began."""
         self._context, self._binder = context, Binder(cursor, context.tables, context.is_catalog)
         self._type_of = self._binder.type_of
+        self._spellings = Spellings(context.quoted)
         is_stored = not (context.is_strict or context.is_catalog)
         self.calls = CallRewriter(self._binder, context.enums, now, is_stored)
         self._root: Node | None = None
@@ -138,6 +141,7 @@ class Rewriter:
     def bind_statement(self, query: Node) -> Columns:
         """Binds the outermost query. Its client gets rows and bit strings as their text."""
         self._root = query
+        self._spellings.check_with_entries(query)
         kinds = [kind for _, kind in self.bind_query(query, Scope({}))]
         pad_in_query(query)
         families = [
@@ -200,6 +204,7 @@ class Rewriter:
         forms, counts = [(one["class"], one.get("function_name")) for one in items], Counter(names)
         is_translated = self._context.is_catalog and any(one.is_table for one in relations)  # not the client's names
         sources = [] if is_translated else result_sources(items, names, relations, _bare_names(_sort_keys(query)))
+        self._spellings.check_sort_keys(_bare_names(_sort_keys(query)), items, relations)
         table_functions.expand_series([*items, *_sort_keys(query)])
         _prefer_aliases_to_rows(query, relations)
         self._bind_parts(query | {"cte_map": None, "from_table": None}, scope.with_relations(relations))
@@ -299,7 +304,8 @@ class Rewriter:
         self._reads_catalog |= is_table and self._context.is_catalog
         source[BOUND] = columns
         source[RELATION] = 1 + max((one.number for one in scope.relations), default=0)
-        return [Relation(fold_case(source["alias"]) or name, columns, is_table=is_table, number=source[RELATION])]
+        alias = source["alias"] or source.get("table_name", name)
+        return [Relation(fold_case(alias), columns, is_table=is_table, number=source[RELATION], spelling=alias)]
 
     def _bind_join(self, join: Node, outer: Scope, earlier: Sequence[Relation]) -> list[Relation]:
         kind = join["join_type"]
@@ -347,6 +353,7 @@ class Rewriter:
             replace_node(node, self._rewrite(node) | mark)
 
     def _bind_name(self, node: Node, scope: Scope) -> Node:
+        self._spellings.check_column(node, scope.relations)
         row, name = self._binder.bind_name(node, scope), fold_case(".".join(node["column_names"]))
         if row and row.is_nullable:  # duckdb gives the missing row of an outer join as one whose fields are NULL
             return self._row_if_filled(node, "OR")

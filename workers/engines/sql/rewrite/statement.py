@@ -173,7 +173,7 @@ def _bind_query(
     try:
         (tree, uses), rewriter = (
             _parse_checked(cursor, query),
-            Rewriter(cursor, context, string_node(Placeholder(recorder, 0))),
+            Rewriter(cursor, context._replace(quoted=found.quoted), string_node(Placeholder(recorder, 0))),
         )
         for node in uses:
             if not (name := node["identifier"]).isdecimal() or not 0 < int(name[:9]) <= len(nulls):

@@ -283,6 +283,11 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
         return [column.name.lower() for column in self.columns]
 
     @cached_property
+    def spelled_names(self) -> frozenset[str]:
+        """The names of all columns, with their capitals."""
+        return frozenset(name for name, _ in self.column_names_and_types)
+
+    @cached_property
     def encoded_paths(self) -> list[bytes]:
         return [path.encode() for path in self.field_paths]
 

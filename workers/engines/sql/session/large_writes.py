@@ -12,6 +12,7 @@ from workers.engines.sql.ddl.large_writes import LargeWrite, tables_to_claim
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import dml, postgres
 from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.schema.names import check_target_names
 from workers.engines.sql.session.definitions import Definitions
 from workers.engines.sql.session.queries import TIMED_OUT, Queries
 from workers.engines.sql.session.state import CommitMode, SessionState
@@ -34,7 +35,7 @@ class LargeWrites:
         except SqlError as error:
             if error.code != TOO_LARGE[0] or not _allows_batches(given):
                 raise
-            statement, _, source = dml.parse(given.text)
+            statement, _, source, _, _ = dml.parse(given.text)
             if not await self._can_spill(statement.table):
                 raise
 
@@ -46,6 +47,10 @@ class LargeWrites:
         return await self._run_in_block(statement.table, select, statement, self._state.bind_plan(source, parameters))
 
     async def insert_copy_batch(self, table: str, columns: list[str], values: list[Texts]) -> None:
+        """The names have their capitals."""
+        check_target_names(await self._state.require_table_access(table.lower(), ["INSERT"]), table, columns)
+        table = table.lower()
+        columns = [column.lower() for column in columns]
         try:
             await self._writes.insert_copy_batch(table, columns, values)
             return

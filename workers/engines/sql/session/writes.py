@@ -16,6 +16,7 @@ from workers.engines.sql.parse import bare_values, dml, duckdb_writes, postgres
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.statements import StatementPlan
 from workers.engines.sql.schema.claims import TableClaimedError
+from workers.engines.sql.schema.names import check_target_names
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import CommitMode, SessionState
@@ -42,7 +43,8 @@ class Writes:
 
     async def run_write_statement(self, given: postgres.Statement, parameters: Sequence[str | None]) -> StatementStep:
         text, is_quick = given.text, given.tree  # without a tree, duckdb's slower parser is needed
-        statement, locks, source = dml.parse(text) if is_quick else await asyncio.to_thread(dml.parse, text)
+        parsed = dml.parse(text) if is_quick else await asyncio.to_thread(dml.parse, text)
+        statement, locks, source, table_spelling, column_spellings = parsed
         if not self._state.dialect.postgres:
             bare_values.refuse_literal_or_operands(source)
         elif not source.tree:
@@ -50,6 +52,7 @@ class Writes:
 
         async def compute_write_steps() -> list[StatementStep]:
             table = await self._writable_table(statement.table, required_verbs(statement))
+            check_target_names(table, table_spelling, column_spellings)
             writer = self._writer_for_table(table, self._state.bind_plan(source, parameters))
             step = StatementStep(table, locks, locks_early=True)
             if isinstance(writer, OwnedTableWriter) and self._state.dialect.postgres:
@@ -67,7 +70,7 @@ class Writes:
 
     async def find_rows(self, given: postgres.Statement, parameters: Sequence[str | None], select: Select) -> None:
         """Runs a write only until it has found its rows, for EXPLAIN."""
-        statement, _, source = dml.parse(given.text)
+        statement, _, source, _, _ = dml.parse(given.text)
 
         async def attempt() -> None:
             table = await self._state.require_table_access(statement.table, required_verbs(statement))

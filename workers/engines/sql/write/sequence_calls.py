@@ -14,6 +14,7 @@ import pyarrow as pa
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import STATEFUL, relation_name
+from workers.engines.sql.schema.names import spelling_hint
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
@@ -53,9 +54,10 @@ class SequenceFunctions:
                 await self._check_sequence_unchanged(sequence)
                 return [*map(str, values)]
             case ["setval", name, value, is_used] if value.removeprefix("-").isdecimal():
-                await self.transaction.set_sequence_value(
-                    sequence := await self._find_writable_sequence(name), int(value), is_used == "true"
-                )
+                sequence = await self._find_writable_sequence(name)
+                if hint := spelling_hint(relation_name(name), [sequence.name]):
+                    raise SqlError("42P01", f'sequence "{relation_name(name)}" does not exist', hint)
+                await self.transaction.set_sequence_value(sequence, int(value), is_used == "true")
                 await self._check_sequence_unchanged(sequence)
                 return [value] * count
             case ["pg_get_serial_sequence", table, column]:
