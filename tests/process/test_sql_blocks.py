@@ -297,7 +297,7 @@ def test_a_rollback_undoes_copy_freeze_into_a_new_table(client, keys):
     client.execute("BEGIN; CREATE TABLE t (n int)")
     with client.cursor().copy("COPY t FROM STDIN (FREEZE)") as copy:
         copy.write("1\n" * 2_100)
-    assert keys.dbsize() > 2_000 and rows(client, "SELECT count(*) FROM t") == [(2_100,)]
+    assert rows(client, "SELECT count(*) FROM t") == [(2_100,)]
     client.execute("ROLLBACK")
     assert keys.dbsize() == 0
 

@@ -84,15 +84,14 @@ def test_pgbench_keeps_its_balances(two_workers: int) -> None:
     assert (count, len({*totals}), accounts) == (40, 1, 100_000)
 
 
-def test_copy_freeze_commits_in_batches_and_says_so(two_workers: int) -> None:
+def test_a_rollback_undoes_copy_freeze(two_workers: int) -> None:
     with connected(two_workers) as sql:
         sql.execute("CREATE TABLE frozen (n int)")
         sql.execute("BEGIN")
         with sql.cursor().copy("COPY frozen FROM STDIN WITH (FREEZE on)") as copy:
             copy.write("1\n" * 1_001)
-        with pytest.raises(psycopg.errors.InvalidTransactionState):
-            sql.execute("ROLLBACK")
-        assert sql.execute("SELECT count(*) FROM frozen").fetchall() == [(1_000,)]
+        sql.execute("ROLLBACK")
+        assert sql.execute("SELECT count(*) FROM frozen").fetchall() == [(0,)]
 
 
 def test_the_manuals_transfer_prints_what_it_shows(two_workers: int) -> None:

@@ -769,3 +769,19 @@ def test_a_name_in_another_case_changes_nothing(client):
             copy.write_row([8, 8] if target == '"T"' else [8])
     assert rows(client, 'SELECT "T".id AS "ID", "teamId" FROM t AS "T" ORDER BY id') == [(1, 5)]
     client.execute('DROP INDEX "byTeam"; ALTER TABLE t RENAME "teamId" TO teamid; UPDATE t SET teamid = 7')
+
+
+def test_large_copies_take_turns_and_a_failed_one_leaves_no_rows(client, other):
+    def load(connection, lines):
+        with connection.cursor().copy("COPY t FROM STDIN") as copy:
+            copy.write("".join(f"{line}\n" for line in lines))
+
+    client.execute("CREATE TABLE t (body text CHECK (body <> 'bad'))")
+    lines = ["x" * (1 << 19)] * 36  # each is a batch, and together they exceed one transaction
+    for count in 2, len(lines):
+        with pytest.raises(psycopg.errors.CheckViolation):
+            load(client, [*lines[:count], "bad"])
+        assert rows(client, "SELECT count(*) FROM t") == [(0,)]
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(load, [client, other], [lines, lines]))
+    assert rows(client, "SELECT count(*) FROM t") == [(2 * len(lines),)]

@@ -540,20 +540,23 @@ def test_options_of_copy_may_have_escapes(declare):
     assert names(client) == [("t:1", None)]
 
 
-def test_copy_commits_batches_only_outside_a_transaction(declare, keys):
+def test_copy_commits_batches_only_on_request(declare, keys):
     client = declare()
 
-    def copy(last):
-        with client.cursor().copy("COPY t (key, n) FROM STDIN") as rows:
+    def copy(last, options=""):
+        with client.cursor().copy(f"COPY t (key, n) FROM STDIN {options}") as rows:
             for number in range(2500):
                 rows.write_row((f"t:{number}", number if number < 2499 else last))
 
     with pytest.raises(psycopg.DataError, match='"x" does not fit'), client.transaction():
         copy("x")
+    with pytest.raises(psycopg.DataError, match='"x" does not fit'):
+        copy("x")
+    with pytest.raises(psycopg.errors.ActiveSqlTransaction), client.transaction():
+        copy(1, "(ATOMIC false)")
     assert keys.dbsize() == 0
     with pytest.raises(psycopg.DataError, match="the first 2000 rows are committed"):
-        copy("x")
+        copy("x", "(ATOMIC false)")
     assert client.execute("DELETE FROM t").rowcount == 2000
-    with client.transaction():
-        copy(1)
+    copy(1)
     assert keys.dbsize() == 2500

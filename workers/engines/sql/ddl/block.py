@@ -66,7 +66,6 @@ class DdlTransactionBlock:
         self._readable = set[str]()  # those of them that other sessions may still read
         self._checkpoints = list[Checkpoint]()
         self._has_changed = False  # something was changed since the last checkpoint
-        self._spilled_steps = -1  # the transaction's length at the last `spill_deferred_rows`
 
     @property
     def transaction_id(self) -> int:
@@ -208,14 +207,6 @@ class DdlTransactionBlock:
         """Says that the running statement stores rows, which must be undone if it begins again."""
         self._has_changed = True
 
-    async def spill_deferred_rows(self) -> None:
-        """Stores the deferred rows between two batches of COPY, to make room for more."""
-        if self._spilled_steps != len(self._transaction.steps) - 1:  # no savepoint can lie between two batches
-            await self.checkpoint()
-        self._spilled_steps, names = len(self._transaction.steps), self._transaction.involved_tables()
-        await self._lock_out_sessions(names, allows_reads=False)
-        await self.claim_tables(names)
-
     # ---- rollbacks and the end ----
 
     async def raise_if_aborted(self) -> None:
@@ -233,7 +224,6 @@ class DdlTransactionBlock:
         if undone := [one for one in self._checkpoints if len(one.steps) >= steps]:
             await self._restore_definitions(undone[0])
             del self._checkpoints[-len(undone) :]
-            self._spilled_steps = -1
 
     async def _restore_definitions(self, checkpoint: Checkpoint) -> None:
         await self._undo_writes(self.log, checkpoint.records)
@@ -247,7 +237,7 @@ class DdlTransactionBlock:
     def close(self) -> int:
         """Returns the block's number, for `finish`."""
         number, self.log.block = self.transaction_id, 0
-        self._exclusive, self._checkpoints, self._has_changed, self._spilled_steps = set(), [], False, -1
+        self._exclusive, self._checkpoints, self._has_changed = set(), [], False
         self._readable = set()
         return number
 

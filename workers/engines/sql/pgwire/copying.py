@@ -44,22 +44,24 @@ class CopyFormat:
         options = dict(options)
         kind = options.pop("format", "text").lower()
         self._csv, self.is_binary = kind == "csv", kind == "binary"
-        if self.is_binary and (other := options.keys() - {"freeze", "encoding"}):
+        if self.is_binary and (other := options.keys() - {"freeze", "encoding", "atomic"}):
             raise SqlError("42601", f"cannot specify {min(other)[:64].upper()} in BINARY mode")
         self._delimiter = options.pop("delimiter", "," if self._csv else "\t").encode()
         self._null = options.pop("null", "" if self._csv else "\\N").encode()
         self._quote = options.pop("quote", '"').encode() if self._csv else b"\\"
         header = TRUTHS.get(options.pop("header", "false").lower())
         freeze = TRUTHS.get(options.pop("freeze", "false").lower())
+        is_atomic = TRUTHS.get(options.pop("atomic", "true").lower())
         if options.get("encoding", "").lower().replace("-", "") == "utf8":
             del options["encoding"]
-        if options or header is None or freeze is None or kind not in ("text", "csv", "binary"):
-            hint = "the options are FORMAT text, csv or binary, HEADER, DELIMITER, NULL, QUOTE and FREEZE"
+        if options or None in (header, freeze, is_atomic) or kind not in ("text", "csv", "binary"):
+            hint = "the options are FORMAT text, csv or binary, HEADER, DELIMITER, NULL, QUOTE, FREEZE and ATOMIC"
             raise SqlError("0A000", f"COPY does not support this {[*options, 'format or header'][0][:64]}", hint)
         signs = self._delimiter + self._quote
         if len(signs) != 2 or len({*signs, *b"\r\n"}) != 4 or self._delimiter.isalnum():
             raise SqlError("22023", "DELIMITER and QUOTE must be different signs of one byte, and no line ends")
-        self.header, self.freeze = header, freeze
+        self.header, self.freeze = bool(header), bool(freeze)
+        self.is_atomic = bool(is_atomic)  # otherwise each batch of COPY FROM commits by itself
         d, q = re.escape(self._delimiter), re.escape(self._quote)
         quoted = rb"%s[^%s]*+%s" % (q, q, q) if self._csv else rb"\\."
         self._line = re.compile(rb"((?:[^\r\n%s]++|%s)*+)\r?\n" % (q, quoted), re.DOTALL)

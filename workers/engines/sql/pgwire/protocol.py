@@ -30,7 +30,7 @@ from workers.engines.sql.parse.scanner import (
 )
 from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.constants import check_constants
-from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer, CopyOutEncoder
+from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer, CopyOutEncoder, Row
 from workers.engines.sql.pgwire.cursors import ClientCursors, Portal
 from workers.engines.sql.pgwire.parameter_types import only_shown_parameters
 from workers.engines.sql.pgwire.requests import (
@@ -38,7 +38,6 @@ from workers.engines.sql.pgwire.requests import (
     AwaitInput,
     Cancel,
     Commit,
-    CommitEarly,
     Describe,
     EncodeRows,
     InferTypes,
@@ -74,6 +73,7 @@ T = TypeVar("T")
 Talk = Generator[Request, Any, T]
 STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
 DESCRIPTIONS_MAX = 64
+SMALL_COPY_BATCHES = 10
 IDLE_IN_TRANSACTION = SqlError("25P03", "terminating connection due to idle-in-transaction timeout")
 IDLE_SESSION = SqlError("57P05", "terminating connection due to idle-session timeout")
 IDLE_STATES = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
@@ -690,11 +690,16 @@ class Protocol:
         if bound is not None:
             bound.check_result_columns(result)
 
+    @property
+    def _is_own_transaction(self) -> bool:
+        """Whether the running statement is all of its transaction."""
+        return self._state == "I" and self._alone and not self._deferring
+
     def _next_commit_mode(self) -> CommitMode:
         """Returns the commit mode for the next write."""
         if self.settings.read_only:
             return CommitMode.READ_ONLY
-        self._deferring |= self._state != "I" or not self._alone
+        self._deferring = not self._is_own_transaction
         return CommitMode.DEFERRED if self._deferring else CommitMode.AT_ONCE
 
     def _run_copy_statement(self, text: str) -> Talk[Portal]:
@@ -706,9 +711,11 @@ class Protocol:
             self.settings.mark_query_started()
             if self.settings.read_only:
                 raise SqlError("25006", "cannot execute COPY FROM in a read-only transaction")
+            if not (form.is_atomic or self._is_own_transaction):
+                raise SqlError("25001", "COPY with ATOMIC false cannot run inside a transaction block")
             oids = _column_type_oids((yield Describe(copy.query)))
             self.written.append(wire.copy_response(b"G", len(oids), form.is_binary))
-            return Portal(f"COPY {(yield from self._copy_in(copy, CopyInBuffer(form, oids), form.freeze))}")
+            return Portal(f"COPY {(yield from self._copy_in(copy, CopyInBuffer(form, oids), form))}")
         if first_word(copy.query).upper() not in QUERY_STARTS:
             raise SqlError("42601", "COPY needs a table or a query")
         encoder = CopyOutEncoder(form, self.settings.check_output_formats)
@@ -720,32 +727,44 @@ class Protocol:
         self.written.append(encoder.finish())
         return Portal(f"COPY {encoder.row_count}")
 
-    def _copy_in(self, copy: Copy, incoming: CopyInBuffer, freezes: bool) -> Talk[int]:
-        """Outside a transaction each batch is committed by itself, and with FREEZE also inside one."""
-        count, kind, has_warned = 0, b"", False
+    def _copy_in(self, copy: Copy, incoming: CopyInBuffer, form: CopyFormat) -> Talk[int]:
+        """Batches wait until it is clear whether there are several, and whether so many that their table should be
+        locked at once: two large loads that lock it later would deadlock."""
+        is_alone = self._is_own_transaction
+        waiting, count, kind = list[list[Row]](), 0, b""
         try:
             while kind != b"c":
-                kind, body = yield from self._read_message()
-                if kind not in b"dcHS":
-                    raise SqlError("57014", "COPY was ended by the client")
-                if kind == b"d":
-                    body += self._take_copy_data()
+                kind, body = yield from self._read_copy_message()
                 for rows in incoming.batches(body, last=kind == b"c"):
-                    mode = self._next_commit_mode()
-                    if freezes and count and mode is CommitMode.DEFERRED and not (yield CommitEarly()):
-                        if not has_warned:
-                            self._send_warning("COPY FREEZE commits in batches: ROLLBACK cannot undo this transaction")
-                        has_warned = True
-                    yield LoadRows(
-                        copy.table, copy.columns, rows, self.settings.timeout_ms, mode, self.settings.isolation
-                    )
-                    self._writes += mode is CommitMode.DEFERRED
-                    count += len(rows)
+                    waiting.append(rows)
+                    if count or not form.is_atomic or len(waiting) > SMALL_COPY_BATCHES:
+                        self._deferring |= form.is_atomic
+                        locks_table = form.is_atomic and not count and (is_alone or form.freeze)
+                        count += yield from self._load_batches(copy, waiting, locks_table)
+                        waiting = []
+            self._deferring |= len(waiting) > 1
+            count += yield from self._load_batches(copy, waiting, False)
         except SqlError as fault:
             if count and not self._deferring:
                 raise SqlError(fault.code, f"{fault.message}; the first {count} rows are committed") from None
             raise
+        if is_alone:  # the count must not precede the error of a commit
+            yield from self._end_transaction(commit=True)
         return count
+
+    def _load_batches(self, copy: Copy, batches: list[list[Row]], locks_table: bool) -> Talk[int]:
+        settings = self.settings
+        for batch in batches:
+            mode = self._next_commit_mode()
+            yield LoadRows(copy.table, copy.columns, batch, settings.timeout_ms, mode, settings.isolation, locks_table)
+            self._writes += mode is CommitMode.DEFERRED
+        return sum(map(len, batches))
+
+    def _read_copy_message(self) -> Talk[tuple[bytes, bytes]]:
+        kind, body = yield from self._read_message()
+        if kind not in b"dcHS":
+            raise SqlError("57014", "COPY was ended by the client")
+        return kind, body + self._take_copy_data() if kind == b"d" else body
 
     def _take_copy_data(self) -> bytes:
         """The data of the further messages that have arrived. Many clients send one for each row."""

@@ -68,16 +68,12 @@ class LoadRows:
     timeout_ms: int
     mode: CommitMode
     isolation: Isolation
+    locks_table: bool  # many rows follow, so an owned table is locked against all other writers first
 
 
 @dataclass(frozen=True, slots=True)
 class Commit:
     """Commit the deferred writes. Raises SqlError."""
-
-
-@dataclass(frozen=True, slots=True)
-class CommitEarly:
-    """Store the deferred writes, and continue the transaction. Reply: whether a rollback can still undo them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +126,6 @@ Request = (
     | RunStatement
     | LoadRows
     | Commit
-    | CommitEarly
     | RollBack
     | Rewind
     | Unlock

@@ -38,7 +38,6 @@ from workers.engines.sql.pgwire.requests import (
     AwaitInput,
     Cancel,
     Commit,
-    CommitEarly,
     Describe,
     EncodeRows,
     InferTypes,
@@ -359,7 +358,7 @@ class Client(asyncio.Protocol):
         """Fails the running statement and all later ones. A commit that has begun goes on, and gets its reply."""
         self.is_overdue = True
         self._end_wait_for_input()
-        if not isinstance(self._request, Commit | CommitEarly | None):
+        if not isinstance(self._request, Commit | None):
             self.cancel()
 
     def abandon(self, farewell: SqlError) -> None:
@@ -437,7 +436,7 @@ class Client(asyncio.Protocol):
                 return self._call_timed(self._run_statement(question), question.text)
             case LoadRows(table):
                 return self._call_timed(self._call_session(question), f"COPY {table}")
-            case Commit() | CommitEarly():
+            case Commit():
                 return self._call_timed(self._call_session(question), "COMMIT")
         return self._perform_request(question)
 
@@ -515,13 +514,11 @@ class Client(asyncio.Protocol):
 
     async def _call_session(self, question: Request) -> Any:
         match question:
-            case LoadRows(table, columns, rows, timeout_ms, mode, isolation):
+            case LoadRows(table, columns, rows, timeout_ms, mode, isolation, locks_table):
                 self._require_dispatcher.prepare(timeout_ms, mode, isolation)
-                await self._require_dispatcher.session.insert_copy_batch(table, columns, rows)
+                await self._require_dispatcher.session.insert_copy_batch(table, columns, rows, locks_table)
             case Commit():
                 await self._require_dispatcher.session.commit()
-            case CommitEarly():
-                return await self._require_dispatcher.session.commit_early()
             case RollBack():
                 await self._require_dispatcher.session.abort()
             case Rewind(kept):

@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from workers.engines.sql.ddl.large_writes import LargeWrite, tables_to_claim
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, postgres
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.schema.names import check_target_names
@@ -46,9 +47,13 @@ class LargeWrites:
 
         return await self._run_in_block(statement.table, select, statement, self._state.bind_plan(source, parameters))
 
-    async def insert_copy_batch(self, table: str, columns: list[str], values: list[Texts]) -> None:
+    async def insert_copy_batch(self, table: str, columns: list[str], values: list[Texts], locks_table: bool) -> None:
         """The names have their capitals."""
-        check_target_names(await self._state.require_table_access(table.lower(), ["INSERT"]), table, columns)
+        target = await self._state.require_table_access(table.lower(), ["INSERT"])
+        check_target_names(target, table, columns)
+        if locks_table and target.is_owned:
+            names = tables_to_claim(table, await self._state.block.latest_definitions(None))
+            await self._state.lock_tables(names, Strength.UPDATE)
         table = table.lower()
         columns = [column.lower() for column in columns]
         try:

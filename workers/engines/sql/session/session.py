@@ -16,7 +16,6 @@ from workers.engines.sql.ddl.index_check import RESULT
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
-from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, owned_ddl, postgres
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
@@ -258,11 +257,11 @@ class Session(SessionState):
             await self.transaction.set_constraint_timing(names, defers)
         return StatementResult("SET CONSTRAINTS", None)
 
-    async def insert_copy_batch(self, table: str, columns: list[str], rows: list[Texts]) -> None:
+    async def insert_copy_batch(self, table: str, columns: list[str], rows: list[Texts], locks_table: bool) -> None:
         """Inserts a batch of COPY. Raises SqlError."""
         values = [list(one) for one in zip(*rows, strict=True)]
         self.cancelled = False
-        await self._run_as_statement(partial(self._large_writes.insert_copy_batch, table, columns, values))
+        await self._run_as_statement(partial(self._large_writes.insert_copy_batch, table, columns, values, locks_table))
 
     async def _with_row_locks(self, statement: postgres.Statement, parameters: Sequence[str | None]) -> StatementResult:
         """Runs a statement that has locking clauses."""
@@ -335,18 +334,6 @@ class Session(SessionState):
     def set_isolation(self, isolation: Isolation) -> None:
         """Sets the isolation level, which must stay the same until the transaction ends."""
         self.transaction.isolation = isolation
-
-    async def commit_early(self) -> bool:
-        """Stores the deferred writes, and lets the transaction go on. Returns whether a rollback can still undo them.
-        Raises SqlError."""
-        transaction = self.transaction
-        await self.lock_tables({step.table.name for step in transaction.steps if step.table}, Strength.UPDATE)
-        if self.block.transaction_id:
-            await self._definitions.retry_after_concurrent_ddl(self.block.spill_deferred_rows)
-            if not transaction.has_written:
-                return True
-        await transaction.commit_early()
-        return False
 
     async def roll_back_to_step(self, steps: int) -> None:
         """Undoes all but the first steps. Raises SqlError if some are committed already."""

@@ -70,7 +70,7 @@ REFUSED_S = 0.05  # the pause after the cluster has refused a commit for the mom
 TOO_LARGE = (
     "54000",
     f"a transaction can write at most {ROWS_MAX} rows and {BYTES_MAX >> 20} MiB",
-    "write fewer rows at a time, or use COPY outside a transaction block",
+    "write fewer rows at a time, or use COPY with ATOMIC false",
 )
 READS_TOO_MUCH = "54000", f"a transaction can keep track of at most {ROWS_MAX} keys; a scanned table counts as 1024"
 OLDER_NODES = "0A000", "older nodes cannot check this transaction's reads", "finish the upgrade, or use READ COMMITTED"
