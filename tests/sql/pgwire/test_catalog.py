@@ -201,3 +201,14 @@ def test_a_key_that_is_not_built_is_not_listed_as_validated() -> None:
     schema = pa.schema([("a", pa.int64())], {DEFINITION: msgpack.encode(table)})
     found = [row for name, row in catalog_rows.build_catalog_rows({"t": schema}) if name == "pg_constraint"]
     assert {row["conname"]: row["convalidated"] for row in found} == {"pk": True, "fk": False}
+
+
+def test_the_blockers_of_many_waiters_fit_into_memory() -> None:
+    count = 400
+    facts = {
+        "pg_stat_activity": [{"pid": pid} for pid in range(count)],
+        "blockers": {pid: [*range(pid)] for pid in range(1, count)},
+    }
+    text = "SELECT count(*) FROM pg_stat_activity a JOIN pg_stat_activity b ON b.pid = ANY (pg_blocking_pids(a.pid))"
+    view = CatalogCache().view_for_user({}, "ann", "shop", SessionSettings("ann", {}))
+    assert view.run_query(parse(text), (), facts=facts).to_pylist() == [{"count": count * (count - 1) // 2}]

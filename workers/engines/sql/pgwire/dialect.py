@@ -204,6 +204,10 @@ def _rewrite_node(node: Tree, is_shown: bool) -> Tree | None:
                 return _call_node("subtract", dict(node), {"A_Const": {"ival": {"ival": 1}}})
             if name.startswith("to_") and name[3:] in NAME_OF and len(call.get("args", ())) == 1:
                 return _object_lookup_node(name[3:], call["args"][0], is_shown)
+        case {"A_Expr": {"kind": "AEXPR_OP_ANY", "name": sign, "lexpr": pid, "rexpr": {"FuncCall": call} as pids}} if (
+            name_parts(sign) == ["="] and name_parts(call["funcname"])[-1] == "pg_blocking_pids"
+        ):  # ANY would keep all pairs of waiters in memory
+            return _call_node("list_contains", pids, pid)
         case {"A_Expr": {"name": sign, "lexpr": text, "rexpr": {"FuncCall": {"funcname": parts, "args": pattern}}}}:
             if name_parts(parts) == ["pg_catalog", "like_escape"]:
                 return _call_node(LIKE[name_parts(sign)[-1]], text, *pattern)
