@@ -46,6 +46,7 @@ from workers.engines.sql.rewrite.sql_type import (
     JSONB,
     SqlType,
 )
+from workers.engines.sql.rewrite.unreached_calls import check_setval_is_reached
 from workers.engines.sql.values.result_types import DECLARED, LABELS, VARCHARS, with_declared_types
 from workers.engines.sql.wire import Dialect
 
@@ -165,7 +166,8 @@ def _bind_query(
         raise SqlError(*READ_ONLY)
     quoted = frozenset(strip_quotes(token.text) for token in tokens(query) if token.kind == "quoted")
     found = PreparedQuery(explain, query, (), (), quoted.union(*(schema.names for schema in tables.values())))
-    suspect = FORBIDDEN.search(query) or "u&" in query.lower()  # U&"…" can spell any name
+    may_set_value = "setval" in query.lower() or "u&" in query.lower()  # U&"…" can spell any name
+    suspect = FORBIDDEN.search(query) or may_set_value
     rewrites = dialect.postgres and statements[0].type.name == "SELECT"  # MULTI is a PIVOT, which has no tree
     has_public = bool(tables) and statements[0].type.name == "SELECT" and PUBLIC.search(query) is not None
     if not (suspect or rewrites or has_public or statements[0].named_parameters):
@@ -175,6 +177,8 @@ def _bind_query(
             _parse_checked(cursor, query),
             Rewriter(cursor, context._replace(quoted=found.quoted), string_node(Placeholder(recorder, 0))),
         )
+        if may_set_value:
+            check_setval_is_reached(tree)
         for node in uses:
             if not (name := node["identifier"]).isdecimal() or not 0 < int(name[:9]) <= len(nulls):
                 raise SqlError("42P02", f"there is no parameter ${name[:64]}")
