@@ -785,3 +785,38 @@ def test_large_copies_take_turns_and_a_failed_one_leaves_no_rows(client, other):
     with ThreadPoolExecutor() as threads:
         list(threads.map(load, [client, other], [lines, lines]))
     assert rows(client, "SELECT count(*) FROM t") == [(2 * len(lines),)]
+
+
+def test_setval_runs_only_where_it_is_reached(client, keys):
+    client.execute("CREATE TABLE t (id serial); INSERT INTO t DEFAULT VALUES")
+    call = "setval('t_id_seq', 50)"
+    refused = f"""SELECT CASE WHEN id < 0 THEN (SELECT {call}) END FROM t; SELECT coalesce(1, (SELECT {call}));
+        SELECT (SELECT {call}) FROM t WHERE id < 0; UPDATE t SET id = (SELECT {call}) WHERE id < 0;
+        WITH s AS (SELECT {call}) SELECT * FROM s, t WHERE id < 0; SELECT 1 UNION ALL SELECT {call} LIMIT 1;
+        SELECT id > 0 OR {call} > 0 FROM t"""
+    states(client, dict.fromkeys(refused.split(";"), "0A000"))
+    with pytest.raises(redis.ResponseError, match="may not be needed"):
+        keys.execute_command("SQL", refused.split(";")[0])
+    client.execute(f"""SELECT CASE WHEN id < 0 THEN {call} END, coalesce(id, {call}) FROM t;
+        SELECT {call} FROM t WHERE id < 0; SELECT {call} FROM t LIMIT 0""")
+    assert rows(client, "SELECT nextval('t_id_seq')") == [(2,)]
+    for text in f"SELECT (SELECT {call}) + 0", f"WITH s AS (SELECT {call}) SELECT * FROM (TABLE s) x":
+        assert rows(client, text) == [(50,)]
+
+
+def test_a_dump_cannot_overlook_a_table_and_keeps_its_enums(node, client, keys):
+    client.execute("CREATE TYPE plan AS ENUM ('free'); CREATE TABLE t (plan plan)")
+    keys.execute_command("ACL SETUSER dumper on >secret %R~sql:table:t:* +@all")
+    begin = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
+    listing = "SELECT relname FROM pg_class WHERE relnamespace = 2200 ORDER BY 1"
+    with connected(node, user="dumper", password="secret") as dumper:
+        dumper.execute(begin)
+        assert rows(dumper, listing) == [("t",)]
+        assert rows(dumper, "SELECT format_type(atttypid, -1) FROM pg_attribute") == [("plan",)]
+        assert state(dumper, "ROLLBACK; ALTER TYPE plan ADD VALUE 'paid'") == "42501"
+        client.execute(PARENT)
+        assert rows(dumper, listing) == [("t",)]
+        dumper.execute(begin)
+        (_,), (others,) = rows(dumper, listing)
+        assert state(dumper, f'LOCK TABLE public."{others}" IN ACCESS SHARE MODE') == "42501"
+    client.execute("DROP TABLE t; DROP TYPE plan")

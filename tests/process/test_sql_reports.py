@@ -136,3 +136,18 @@ def test_time_series_must_not_have_changed_since_the_snapshot(node, reader, writ
         redis.execute_command("TS.ADD", "heat:1", 2, 21)
     with pytest.raises(psycopg.errors.SerializationFailure):
         reader.execute("SELECT count(*) FROM heat")
+
+
+def test_without_a_snapshot_no_row_is_newer_than_a_sequence_that_was_read(tmp_path):
+    with Node(tmp_path, PATIENT | {"index.memory_bytes_max": 1 << 20}, workers=1) as small:
+        small.settings["sql.port"] = small.port + 9
+        with connected(small.start()) as writer, connected(small) as reader:
+            writer.execute("CREATE TABLE history (body text); CREATE TABLE orders (id serial PRIMARY KEY)")
+            writer.execute("INSERT INTO history SELECT repeat('x', 100000) FROM generate_series(1, 20)")
+            reader.execute(REPORT)
+            assert value(reader, "SELECT is_called FROM orders_id_seq") is False
+            assert value(reader, "SELECT count(*) FROM orders") == 0
+            reader.execute(f"COMMIT; {REPORT}; SELECT last_value FROM orders_id_seq")
+            writer.execute("INSERT INTO orders DEFAULT VALUES")
+            with pytest.raises(psycopg.errors.SerializationFailure):
+                reader.execute("SELECT * FROM orders")

@@ -116,13 +116,20 @@ class AuthorizedCatalog:
         adding = claims.adding_transactions(block, wanted, claimed)
         if known is None or not self._may_run_sql(user):
             raise Refused("NOPERM this user has no permissions to run the 'sql' command")
-        if wanted is not None:
-            tables = [table for table in tables if table.name.lower() in wanted]
+        asked = tables if wanted is None else [table for table in tables if table.name.lower() in wanted]
         if known.user.may_access_prefix(b"", READ, "sql"):  # saves a check for each of up to 1,000 tables
-            return Visible(tables, [], level, blocks, adding)
-        seen = [table for table in tables if known.user.may_access_prefix(table.prefix.encode(), READ, "sql")]
+            return Visible(asked, [], level, blocks, adding)
+
+        def may_read(table: Table) -> bool:
+            if known.user.may_access_prefix(table.prefix.encode(), READ, "sql"):
+                return True
+            # An enum is part of the definitions that use it.
+            users = (other for other in tables if any(column.enum == table.name for column in other.columns))
+            return table.kind == ENUM and any(map(may_read, users))
+
+        seen = [*filter(may_read, asked)]
         names = {table.name for table in seen}
-        return Visible(seen, [table.name for table in tables if table.name not in names], level, blocks, adding)
+        return Visible(seen, [table.name for table in asked if table.name not in names], level, blocks, adding)
 
     async def may_write(self, asked: MayWrite) -> Visible:
         found = await self.visible_tables(asked.user, frozenset([asked.table]), asked.block)

@@ -1,7 +1,7 @@
 """PostgreSQL's system catalog for clients that inspect the schema, emulated by a small duckdb database. Does I/O:
 in-memory databases, used from threads.
 
-Invariant: a catalog lists exactly the tables that its user may read. Queries are translated from PostgreSQL's dialect
+Invariant: a catalog lists no table that its user may not read. Queries are translated from PostgreSQL's dialect
 to duckdb's, and can reach no file and no other data.
 """
 

@@ -206,7 +206,7 @@ class _Relation:
         row |= {"attstorage": "p", "attislocal": True, "attlen": -1, "attstattarget": -1}
         if column is not None:
             default = column.default and _format_default(column, oid, self._qualifier)
-            row["atttypid"] = self._oids.get(column.enum, oid)  # the user may not be allowed to read the enum
+            row["atttypid"] = self._oids.get(column.enum, oid)
             if column.has_sequence:
                 yield from self._sequence_rows(self._oid + SEQUENCE_OIDS + place, column, place)
             if column.generated == SERIAL:

@@ -319,6 +319,8 @@ class Queries:
                     and (local := await self._state.sequences.sequences_as_tables(names))
                 ):
                     if reads_sequences or not self._snapshot.is_due(has_scan=True):
+                        if self._snapshot.is_missing:
+                            local = await self._state.sequences.sequences_as_tables(names, is_recorded=True)
                         return await self.query_rows(text, parameters, scope._replace(local=local), limit.begun_s)
                     reads_sequences = True  # pg_dump reads them first, and they must not lag behind the rows
                     continue

@@ -52,6 +52,11 @@ class ReadOnlySnapshot:
     def replaces_indexes(self) -> bool:
         return self.holders is not None or self.is_due(has_scan=False)
 
+    @property
+    def is_missing(self) -> bool:
+        """Whether the transaction relies on its marks, although it should have a snapshot."""
+        return self._is_impossible or self.is_due(has_scan=True)
+
     def is_due(self, has_scan: bool) -> bool:
         """Whether it should be taken before a query."""
         state = self._state

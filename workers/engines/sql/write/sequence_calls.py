@@ -72,11 +72,15 @@ class SequenceFunctions:
             raise SqlError("55000", f"{words[0]} is not yet defined in this session")
         return [str(last)] * count
 
-    async def sequences_as_tables(self, names: frozenset[str]) -> dict[str, pa.Table]:
-        """The one row of each sequence that has one of these names."""
+    async def sequences_as_tables(self, names: frozenset[str], is_recorded: bool = False) -> dict[str, pa.Table]:
+        """The one row of each sequence that has one of these names. is_recorded: the transaction's later queries fail
+        once such a sequence has advanced, since they could show its new numbers."""
         found = {}
         for one in column_sequences((await self.visible(None)).tables):
             if one.name.lower() in names:
+                if is_recorded:
+                    marks = await self.transaction.keys.watch_key_versions([one.key.encode()])
+                    await self.transaction.add_reads(marks, verifies=False)
                 counter = await self.transaction.sequence_counter(one)
                 last = max(one.least, min(one.most, one.base + counter)) if counter else one.start
                 is_used = bool(counter) and (one.base + counter - last) * one.increment >= 0
