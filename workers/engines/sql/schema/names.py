@@ -9,14 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.schema.table import Table
 
 
 def spelling_hint(name: str, known: Iterable[str]) -> str:
     """The hint for a missing name, if a known one differs from it only in case."""
     similar = (other for other in known if other.lower() == name.lower() and other != name)
-    return next((f"did you mean {quote_identifier(other)}?" for other in similar), "")
+    return next((f'did you mean "{other}"?' for other in similar), "")
 
 
 def name_taken_error(code: str, noun: str, name: str, taken: str) -> SqlError:
