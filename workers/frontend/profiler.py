@@ -19,6 +19,8 @@ from workers.frontend.requests import Profile, ReadProfile, StartProfile
 HOTKEYS_ID = 0
 KEPT = 512  # entries that remain when a profile has twice as many
 KEPT_BYTES = 1 << 20  # likewise, for the names of keys
+QUIET_COMMANDS_PER_S = 2000  # below this rate, LATENCY TOP times every command, since samples would be too few
+RATE_WINDOW_US = 100_000
 CLIENTS_SENT = 256  # more than are shown, since each worker has only a part of a client's cost
 
 K = TypeVar("K")
@@ -61,6 +63,7 @@ class Profiler:
         self._costs, self._metrics, self._access = costs, metrics, access
         self._recordings = dict[int, Recording]()
         self._running = list[Recording]()
+        self._is_quiet, self._window_began_us, self._commands_before = True, now_us(), 0
 
     @property
     def is_running(self) -> bool:
@@ -74,6 +77,7 @@ class Profiler:
 
     def tick(self) -> None:
         """Collects the engine's samples, and stops the profiles whose time is up."""
+        self._measure_rate()
         if self._running:
             self.charge(self._costs.take_keys(), self._costs.take_clients())
         for one in self._running:
@@ -82,6 +86,15 @@ class Profiler:
                 self._stop(one)
                 if one.options.id != HOTKEYS_ID:
                     del self._recordings[one.options.id]
+
+    def _measure_rate(self) -> None:
+        if (elapsed_us := now_us() - self._window_began_us) < RATE_WINDOW_US:
+            return
+        was_quiet, commands = self._is_quiet, self._metrics.commands + self._metrics.commands_served_for_peers
+        self._is_quiet = (commands - self._commands_before) * 1_000_000 < QUIET_COMMANDS_PER_S * elapsed_us
+        self._window_began_us, self._commands_before = self._window_began_us + elapsed_us, commands
+        if self._running and self._is_quiet != was_quiet:
+            self._update_sampling()
 
     def handle_request(self, request: StartProfile | ReadProfile) -> bool | Profile | None:
         self.tick()
@@ -113,9 +126,8 @@ class Profiler:
 
     def _update_sampling(self) -> None:
         self._running = [one for one in self._recordings.values() if one.at_stop is None]
-        self._costs.set_sampling(
-            self.is_running, min((one.options.ratio for one in self._running), default=SAMPLE_RATIO)
-        )
+        ratios = (1 if self._is_quiet and one.options.id != HOTKEYS_ID else one.options.ratio for one in self._running)
+        self._costs.set_sampling(self.is_running, min(ratios, default=SAMPLE_RATIO))
 
     def _totals(self) -> dict[str, int]:
         usage = resource.getrusage(resource.RUSAGE_SELF)

@@ -34,7 +34,7 @@ from workers.frontend.profiler import HOTKEYS_ID, add_costs
 from workers.frontend.requests import ClientFilter, Profile, ReadProfile, StartProfile
 
 TOP_MS, TOP_MS_MAX, TOP_COUNT = 1000, 20_000, 10
-TOP_RATIO = 16  # a second has few commands of a quiet client
+TOP_RATIO = 16  # on a busy worker; a quiet one times every command
 TOP_GRACE_MS = 30_000  # a profile that nobody has read by then is dropped
 SHOWN_KEY_BYTES = 200
 
