@@ -166,6 +166,7 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     subsystems: tuple[SubsystemHealth, ...] = ()
     mirroring: MirroringStatus = MirroringStatus()
     kept_log_bytes: int = 0  # the size of the log that is retained for the archive and mirrors
+    connect_commands: tuple[str, ...] = ()
 
     @property
     def uptime_seconds(self) -> float:

@@ -108,12 +108,32 @@
     const parts = [which, `clients ${now.clients_host}:${now.clients_port}`, `up ${span(now.uptime_seconds)}`];
     parts.push(`version ${now.version}`, `id ${now.node_id.slice(0, 12)}`, `data ${now.data_dir}`);
     say(byId("who"), parts.join(" · "));
+    const commands = now.connect_commands.map((line) => line.replace(/ -h (0\.0\.0\.0|::) /, ` -h ${location.hostname.replace(/[[\]]/g, "")} `));
+    const shown = children(byId("connect"), commands.length, () => made("code"));
+    commands.forEach((line, at) => say(shown[at], line));
     const covered = now.interval_seconds && Math.round(now.interval_seconds);
     say(byId("interval"), covered ? `Rates and latencies of the last ${covered} s; latencies are upper bounds.` : "");
   }
 
+  const isDown = (node) => node.liveness === "dead" || isUnreachable(node);
+  const led = (node) => (isDown(node) ? 0 : node.led); // followers remember a leader until they have another
+
+  /** What clients can do now. A group is served if a running node knows a leader of it that runs too. */
+  function service(now) {
+    const running = now.nodes.filter((node) => !isDown(node));
+    const runsHere = (replica) => now.processes.some((one) => one.name === `worker-${replica.worker}` && one.state === "ready");
+    const replicas = [...now.replicas.filter(runsHere), ...running.flatMap((node) => (!node.here && node.report?.replicas) || [])];
+    const isLed = (replica) => replica.role === "leader" || running.some((node) => node.number === replica.leader);
+    const served = new Set(replicas.filter((replica) => isLed(replica) && !replica.reason?.startsWith("halted")).map((replica) => replica.group)).size;
+    if (!served) return ["No keys are served through this node.", true];
+    if (served < now.groups) return [`Some keys are not served: those of ${now.groups - served} of ${now.groups} groups.`, true];
+    if (now.limited_by.name === "disk_space") return ["All keys can be read, but this node has no disk space for writes.", true];
+    return [now.mirror.role === "mirror" ? "Clients of this mirror cannot write." : "All keys are served.", false];
+  }
+
   function notes(now) {
     const found = [...now.reasons, ...now.warnings].map((reason) => [reason, true]);
+    if (found.length) found.unshift(service(now));
     if (now.nodes.length > 2 && now.nodes_to_lose === 0) found.push(["No further node may fail, or some keys cannot be written.", true]);
     if (now.limited_by.name !== "none") found.push([`Limited by ${now.limited_by.name}: ${now.limited_by.detail}`, false]);
     for (const text of now.fallbacks) found.push([`Fallback: ${text}.`, false]);
@@ -153,12 +173,14 @@
     const writes = sum(recent, (one) => one.writes_per_second);
     const errors = sum(recent, (one) => one.errors_per_second);
     const cpu = sum(everyProcess(now), (process) => load(process));
+    const keys = sum(workers, (worker) => worker.rows);
     const figures = [
       ["commands/s", count(rate), errors ? `${count(errors)} errors/s` : `${count(writes)} writes/s`, rate],
       ["latency p99", time(slowest), `p50 ${time(most(recent, (one) => one.command_us_p50))}`, slowest],
       ["log sync p99", time(sync), `log ${bytes(log)}/s`, sync],
       ["clients", count(clients), `at ${counted(workers.length, "worker")}`, clients],
-      ["memory", bytes(memory), counted(sum(workers, (worker) => worker.rows), "row"), memory],
+      ["keys", count(keys), now.nodes.length ? "on this node" : "in all databases", keys],
+      ["memory", bytes(memory), "of all processes", memory],
       ["CPU", earlier ? `${cpu.toFixed(0)} %` : "–", "of one core", earlier && cpu],
       ["disk free", bytes(now.disk_free_bytes), `of ${bytes(now.disk_size_bytes)}`, now.disk_free_bytes],
     ];
@@ -247,7 +269,7 @@
 
   function about(node, now) {
     if (!node.number) return `${node.clients} · ${now.groups} groups`;
-    const parts = [node.clients, `leads ${counted(node.led, "group")}`];
+    const parts = [node.clients, `leads ${counted(led(node), "group")}`];
     if (node.zone) parts.unshift(`zone ${node.zone}`);
     if (node.liveness && node.liveness !== "alive")
       parts.push(`${node.liveness.toUpperCase()} for ${span(node.liveness_seconds)}`);
@@ -328,7 +350,7 @@
     const figures = (nodes) => {
       const total = (field) => (nodes.some((node) => node.report?.http_port) ? sum(nodes, (node) => node.report?.[field]) : null);
       const rates = [count(total("connections")), count(total("commands_per_second"))];
-      return [count(sum(nodes, (node) => node.led)), ...rates, bytes(total("memory_bytes")), bytes(total("disk_free_bytes"))];
+      return [count(sum(nodes, led)), ...rates, bytes(total("memory_bytes")), bytes(total("disk_free_bytes"))];
     };
     const state = (node) => (node.report ? (node.report.ready ? "ready" : "not ready") : node.liveness === "dead" ? "dead" : "no report");
     const rows = now.nodes.map((node) => [`node ${node.number}`, node.clients, [state(node), !node.report?.ready], ...figures([node])]);
@@ -382,7 +404,7 @@
       const nodes = now.nodes.filter((node) => node.zone === zone);
       const ready = nodes.filter((node) => node.report?.ready).length;
       const row = [zone || "none", nodes.map((node) => node.number).join(", "), [`${ready} of ${nodes.length}`, ready < nodes.length]];
-      return [...row, count(sum(nodes, (node) => node.report?.replicas?.length)), count(sum(nodes, (node) => node.led))];
+      return [...row, count(sum(nodes, (node) => node.report?.replicas?.length)), count(sum(nodes, led))];
     });
     table(byId("zones"), ["zone", "nodes", "ready", "replicas", "groups led"], rows);
   }
@@ -449,7 +471,7 @@
       const row = (one) => [one.name, percent(one.time, 1), count(one.calls_per_second), bytes(one.bytes_per_second), one.detail];
       table(byId(`top-${kind}s`), [kind, "time", "calls/s", "bytes/s", "details"], report[`${kind}s`].slice(0, BUSIEST_SHOWN).map(row));
     }
-    say(byId("top-note"), report.notes.join("; "));
+    say(byId("top-note"), [...report.notes, ...(earlier?.nodes.length ? ["a key is counted on the page of the node that leads it"] : [])].join("; "));
     byId("top-lists").hidden = false;
   }
 

@@ -81,6 +81,7 @@ class FactsCollector:
             splits=splits,
             clients_host=boot.ports.clients_host,
             clients_port=boot.ports.clients,
+            connect_commands=_connect_commands(boot),
             http_host=boot.ports.http_host,
             http_port=boot.ports.http,
             draining=self.is_draining(),
@@ -162,6 +163,14 @@ def _allowed_cores(pid: int) -> tuple[int, ...]:
         return tuple(sorted(os.sched_getaffinity(pid)))
     except OSError:  # the process has exited
         return ()
+
+
+def _connect_commands(boot: BootParams) -> tuple[str, ...]:
+    ports, config = boot.ports, boot.config
+    redis_cli = f"redis-cli -h {ports.clients_host} -p {ports.clients}" + " --tls" * (config.clients.tls == "only")
+    return (
+        (redis_cli, f"psql -h {config.sql_bind} -p {config.sql.port} -U default") if config.sql.port else (redis_cli,)
+    )
 
 
 def _read_disk_usage(path: str) -> DiskUsage | None:

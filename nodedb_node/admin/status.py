@@ -255,6 +255,7 @@ class StatusDocument(Struct, frozen=True, kw_only=True):
     limited_by: Bottleneck
     clients_host: str
     clients_port: int
+    connect_commands: tuple[str, ...] = ()  # for redis-cli, and for psql if its port is open
     http_host: str
     http_port: int
     data_dir: str
@@ -303,8 +304,9 @@ def build_status_document(
     interval, pairs = _pair_with_earlier_sample(now, earlier)
     workers = tuple(_worker_status(worker, previous, interval) for worker, previous in pairs)
     replicas = tuple(group for pair in pairs for group in _replica_statuses(*pair, interval))
-    used = now.cluster.level if now.cluster else levels.OWN
     nodes = tuple(_node_statuses(now, _build_report_for_peers(now, failed, pairs, interval, replicas)))
+    used = now.cluster.level if now.cluster else levels.OWN
+    reported = {node.number: node.report.level for node in nodes if node.report}
     damage = tuple(_damage_warnings(now, nodes))
     return StatusDocument(
         schema=SCHEMA,
@@ -323,6 +325,7 @@ def build_status_document(
         limited_by=worst_bottleneck(now, pairs, interval),
         clients_host=now.clients_host,
         clients_port=now.clients_port,
+        connect_commands=now.connect_commands,
         http_host=now.http_host,
         http_port=now.http_port,
         data_dir=now.data_dir,
@@ -350,9 +353,7 @@ def build_status_document(
         replicas=replicas,
         nodes=nodes,
         level=used,
-        upgrade=levels.describe_next_upgrade_step(
-            used, {node.number: node.report.level for node in nodes if node.report}, (node.number for node in nodes)
-        ),
+        upgrade=levels.describe_next_upgrade_step(used, reported, (node.number for node in nodes)),
         leaders=now.cluster.leaders if now.cluster else {},
         nodes_to_lose=_tolerated_node_failures(nodes, now.groups),
         jobs=tuple(_periodic_job_status(loop) for loop in loops),

@@ -1,12 +1,14 @@
 """The console of the admin page: who may send queries, and what a browser shows of their replies."""
 
+import itertools
+import json
 import os
 import select
 import signal
 import socket
 import socketserver
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 
 import httpx
@@ -168,7 +170,7 @@ def open_console(node, tab, port=None):
 
 
 def wait_for_text(tab, selector, text):
-    wait_for(lambda: text in tab.text(selector), f"{text} in {selector}", 90)
+    tab.wait(f"document.querySelector({json.dumps(selector)})?.innerText.includes({json.dumps(text)})")
 
 
 def test_select_moves_the_selector_and_other_lasting_effects_are_refused(node, tab):
@@ -325,6 +327,47 @@ def test_cypher_values_and_drawings_show_what_is_so(node, tab):
     assert "2026-03-04\t05:06:07\t2026-03-04T05:06:07\tP1M2DT3H" in ask(tab, "Cypher", f"RETURN {times}")
     tab.click("#keys button", "drawn")
     assert "at most 30 nodes" in result(tab)
+
+
+def test_a_quiet_node_counts_every_call_of_a_key(node):
+    """A sample of one call in sixteen would miss most of these keys, and overstate the others."""
+    client, names = node.client(db=13), [f"quiet:{number}" for number in range(8)]
+
+    def are_counted_alike():
+        with ThreadPoolExecutor(1) as pool:
+            report = pool.submit(node.client().execute_command, "LATENCY", "TOP", 1000)
+            while not wait([report], 0.2).done:  # the pace of a quiet client
+                for name in names:
+                    client.get(name)
+        rates = [key["calls_per_second"] for key in json.loads(report.result())["keys"] if key["name"] in names]
+        return len(rates) == len(names) and max(rates) < 7
+
+    wait_for(are_counted_alike, "exact counts", 90)
+
+
+def test_the_page_says_first_what_clients_can_do(node, tab):
+    url = f"http://127.0.0.1:{node.http_port}"
+    status = httpx.get(f"{url}/status", trust_env=False).json()
+    tab.open(f"{url}/")
+    wait_for_text(tab, "#connect", f"redis-cli -h 127.0.0.1 -p {node.port}")
+    assert "keys" in tab.text("#tiles").lower().split()
+    member = {"clients": "host:1", "workers": 1, "led": 5, "worker_groups": [], "report": None, "zone": ""}
+    nodes = [
+        member | {"number": 1, "here": True, "reached": 1, "liveness": "alive"},
+        member | {"number": 2, "here": False, "reached": 1, "liveness": "alive"},
+        member | {"number": 3, "here": False, "reached": 0, "liveness": "dead", "liveness_seconds": 9},
+    ]
+    for leaders, line in ([2], "All keys are served"), ([2, 3], "Some keys are not served"), ([0, 3], "No keys are"):
+        replicas = [
+            replica | {"role": "follower", "leader": leader}
+            for replica, leader in zip(status["replicas"], itertools.cycle(leaders))
+        ]
+        document = json.dumps(status | {"nodes": nodes, "replicas": replicas, "warnings": ["node 3 is dead"]})
+        tab.value(
+            f"fetch = async () => Response.json({document}); document.dispatchEvent(new Event('visibilitychange'))"
+        )
+        wait_for_text(tab, "#notes p", line)
+    assert "leads 0 groups · DEAD" in tab.text("#map")
 
 
 def test_the_page_shows_sidecars_and_events(node, tab):
