@@ -53,7 +53,7 @@ def _leaders_by_group(facts: NodeFacts) -> dict[int, int]:
 def _describe_liveness_changes(before: NodeFacts, now: NodeFacts) -> Iterator[str]:
     for node in now.cluster.nodes if now.cluster else ():
         old, new = before.members.get(node.node_id), now.members.get(node.node_id)
-        if old and new and old.state != new.state:
+        if old and new and not new.is_starting and (old.state != new.state or old.is_starting):
             yield f"node {node.number} is {new.state.name.lower()}"
 
 

@@ -100,11 +100,13 @@ class SubsystemHealth(Struct, frozen=True):
 
 
 class MemberLiveness(Struct, frozen=True):
-    """Another node's SWIM state, and how long it has had it. `indirect`: it replies only through other nodes."""
+    """Another node's SWIM state, and how long it has had it. `indirect`: it replies only through other nodes.
+    `is_starting`: it has just joined, and has not replied yet."""
 
     state: Liveness
     seconds: float
     indirect: bool = False
+    is_starting: bool = False
 
 
 class HealthThresholds(Struct, frozen=True, kw_only=True):

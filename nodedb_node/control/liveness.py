@@ -107,7 +107,9 @@ class LivenessMonitor:
         """Returns the SWIM status of each other node that has one, by node id."""
         now_us = _now_us()
         return {
-            node.node_id: MemberLiveness(status.state, (now_us - status.since_us) / 1e6, status.indirect)
+            node.node_id: MemberLiveness(
+                status.state, (now_us - status.since_us) / 1e6, status.indirect, number in self._starting
+            )
             for number, node in self._nodes.items()
             if (status := self._detector.status(number))
         }
