@@ -89,6 +89,8 @@ class RemoteRead:
         kind = request.headers.get("content-type", "").partition(";")[0]
         if kind != CONTENT_TYPE or request.headers.get("content-encoding", "snappy") != "snappy":
             raise HttpError(415, f"the body must be {CONTENT_TYPE}, compressed with snappy")
+        if request.query_params:
+            raise HttpError(400, "a read takes no parameters: remove them from the URL")
         connected = await self._connect(users.parse_credentials(request, self._only_tls))
         with closing(await AsyncConnection.from_socket(connected)) as worker:
             body = await users.read_body(request, REQUEST_BYTES_MAX, LONG_REQUEST)

@@ -126,6 +126,8 @@ def _decode_body(body: bytes, second: bool, retention_ms: int) -> SampleCommands
 
 def _retention_ms(request: Request) -> int:
     """Returns the retention for new series, from a query parameter such as ?retention=30d."""
+    if unknown := request.query_params.keys() - {"retention"}:  # not 400, at which senders drop their samples
+        raise HttpError(501, f"the only parameter is retention: remove {min(unknown)!r} from the URL")
     text = request.query_params.get("retention")
     span = SPAN.fullmatch(text or "0s")
     if span is None:

@@ -87,7 +87,8 @@ def connect(login: LoginOptions, option: str) -> Connection:
         port = clients.tls_port if tls and clients.tls == "both" else port
         own_cert = clients.tls_cert
     context = _tls_context(login, own_cert) if tls else None
-    password = _read_password(login.password_file) if login.password_file else None
+    no_password = None if login.user == "default" else b""  # AUTH accepts any password of a user who has none
+    password = _read_password(login.password_file) if login.password_file else no_password
     connection = None
     try:
         connection = Connection.to(host, port, context)
@@ -128,7 +129,7 @@ def _authenticate(connection: Connection, user: str, password: bytes | None) -> 
 
 def _explain_connect_error(error: OSError | Refused, where: str, option: str, tls: bool, was_connected: bool) -> str:
     if isinstance(error, Refused):
-        advice = "; give the password with --password-file" if str(error).startswith("NOAUTH") else ""
+        advice = "; give the password with --password-file" * str(error).startswith(("NOAUTH", "WRONGPASS"))
         return f"the node refused the login: {error}{advice}"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the certificate of {where} is not trusted ({error.verify_message}); check --ca and {option}"

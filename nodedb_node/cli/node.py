@@ -58,6 +58,8 @@ def check_safe_to_stop(wait_s: int, **asked: str | None) -> int:
 @with_node_options
 def drain_node(number: int, cancel: bool, wait: bool | None, **asked: str | None) -> int:
     """Take a running node out of the cluster. It hands over its groups, and exits when none depends on it."""
+    if cancel and wait:
+        raise click.UsageError("--wait applies to a drain, not to --cancel")
     of = AdminClient(**asked)
     of.send_request(DrainNode(number, stay=cancel), SuccessReply)
     if not cancel and (sys.stdout.isatty() if wait is None else wait):

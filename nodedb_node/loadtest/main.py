@@ -120,7 +120,7 @@ load_options = combine_click_options(
 )
 connection_options = combine_click_options(
     click.option("-u", "--user", default="", help="User name. The password is read from $REDISCLI_AUTH."),
-    click.option("--tls", is_flag=True),
+    click.option("--tls", is_flag=True, help="Connect with TLS; --cacert, --cert and --insecure imply it."),
     click.option("--cacert", "ca", metavar="FILE", default="", help="CA to trust (default: the system's)."),
     click.option("--cert", metavar="FILE", default="", help="Client certificate."),
     click.option("--key", metavar="FILE", default="", help="Private key of the client certificate."),
@@ -243,6 +243,9 @@ def take_doors(addresses: Sequence[str], given: dict[str, Any]) -> list[Door]:
     """Removes the connection options from `given`, and applies them to each address."""
     options = {name: given.pop(name) for name in ("user", "tls", "ca", "cert", "key")}
     options["verify"] = not given.pop("insecure")
+    if options["key"] and not options["cert"]:
+        raise click.UsageError("--key needs --cert")
+    options["tls"] = bool(options["tls"] or options["ca"] or options["cert"] or not options["verify"])
     options["password"] = os.environ.get("REDISCLI_AUTH", "")
     return [Door(host=host, port=port, **options) for host, port in map(parse_address, addresses)]
 

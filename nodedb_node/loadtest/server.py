@@ -38,7 +38,7 @@ class Door(Struct, frozen=True, kw_only=True):
         """Returns an authenticated connection. Raises LoadError."""
         try:
             link = Connection.to(self.host, self.port, self._tls_context() if self.tls else None, ANSWER_SECONDS)
-            if self.password:
+            if self.user or self.password:
                 link.call(*auth_command(self.user, self.password))
             link.call(b"PING")
             return link
@@ -60,7 +60,7 @@ class Door(Struct, frozen=True, kw_only=True):
 
     def preamble(self) -> tuple[bytes, int]:
         """The bytes that each connection of the load sends first, and the number of their replies."""
-        return (command(*auth_command(self.user, self.password)), 1) if self.password else (b"", 0)
+        return (command(*auth_command(self.user, self.password)), 1) if self.user or self.password else (b"", 0)
 
     def load_tls(self) -> TlsOptions | None:
         """TLS for the load's connections."""

@@ -121,3 +121,9 @@ def test_a_sender_that_leaves_is_no_fault_of_the_node() -> None:
     headers = [(name.encode(), value.encode()) for name, value in made.FIRST.items()]
     scope = {"type": "http", "method": "POST", "headers": headers, "query_string": b"", "client": None}
     asyncio.run(RemoteWrite(Worker(b"a").enter, only_tls=False).write(Request(scope, leave)))
+
+
+def test_a_mistyped_parameter_is_refused_so_that_the_sender_keeps_its_samples() -> None:
+    worker = Worker(b"a", b"b")
+    answer = send(worker, path=f"{PATH}?retension=30d")
+    assert answer.status_code == 501 and "retension" in answer.text and not worker.visits
