@@ -95,13 +95,16 @@ static void append_cell(nd_columns *c, uint32_t column, const uint8_t *p, uint32
 {
     texts *t = &c->columns[column];
     const uint32_t at = t->rows++;
+    bool is_valid = p != NULL;
     if (p && (!json_is_utf8(p, len) || t->len + len > INT32_MAX)) {
-        p = NULL;
+        is_valid = false;
+        p = (const uint8_t *)"?";
+        len = t->len < INT32_MAX;
         c->refused[at] += c->refused[at] < UINT8_MAX;
     }
     if (at % 8 == 0)
         t->valid[at / 8] = 0;
-    t->valid[at / 8] |= (uint8_t)((p != NULL) << at % 8);
+    t->valid[at / 8] |= (uint8_t)(is_valid << at % 8);
     if (p) {
         if (t->len + len > t->cap) {
             t->cap = t->cap * 2 + len;

@@ -20,7 +20,7 @@ typedef struct nd_batch {
     const uint8_t *has_row;  /* by change: whether the key has a row now */
     const uint16_t *vshards; /* by row */
     const int64_t *expires;  /* by row: expiry in ms; 0 = never */
-    const uint8_t *refused;  /* by row: how many of its values are NULL because they are not UTF-8 */
+    const uint8_t *refused;  /* by row: how many of its values are not UTF-8; each is a NULL that takes one byte */
 } nd_batch;
 /* Reads records, and keeps those of the table `place` until the next call. Stops after a record that empties a vShard.
  * Returns the bytes consumed; 0 with len > 0 means malformed input. */

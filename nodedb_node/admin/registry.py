@@ -638,7 +638,7 @@ INDEX_METRICS = (
 )
 TABLE_METRICS = (
     _table("rows", "held", "rows", "Rows of the SQL table that are in memory, including replicas."),
-    _table("refused", "refused", "values", "Values that are NULL because they do not fit their column's type."),
+    _table("refused", "refused", "values", "Values that do not fit their column's type, and fail statements."),
     _table("bytes", "bytes", "bytes", "Memory of the SQL table."),
     _table("scanned_ratio", "scanned_percent", "1", "Fraction of the rows scanned to build the table.", 0.01),
     _table("ready", "ready", "1", "1 while the table serves queries; 0 while it is building, full or down."),

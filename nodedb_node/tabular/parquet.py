@@ -228,7 +228,7 @@ class ParquetSource:
                 self.notes.append(f"column {quote_value(field.name)} holds durations, as numbers of {field.type.unit}")
 
     def _use_text_for_unsupported_times(self, name: str, texts: pa.Array, rows_before: int) -> None:
-        """Makes the column text if a table would show one of its times as NULL."""
+        """Makes the column text if one of its times would not fit a table."""
         if (at := pc.index(pc.match_substring_regex(texts, _SQL_TIME), False).as_py()) >= 0:
             self.columns[name] = rows.TEXT
             self.notes.append(

@@ -560,3 +560,26 @@ def test_copy_commits_batches_only_on_request(declare, keys):
     assert client.execute("DELETE FROM t").rowcount == 2000
     copy(1)
     assert keys.dbsize() == 2500
+
+
+@pytest.mark.parametrize("unfit", [{"n": "2.5", "name": "b"}, {"n": b"\xff", "name": "b"}])
+def test_a_value_that_does_not_fit_is_never_taken_for_null(declare, keys, unfit):
+    client = declare()
+    for number in range(8):  # both workers get some
+        keys.hset(f"t:{number}", mapping={"n": number, "name": "a"})
+    for key in "t:0", "t:1", "t:2", "t:3":
+        keys.hset(key, mapping=unfit)
+        needing = f"""SELECT sum(n) FROM t; SELECT * FROM t WHERE key = '{key}'; SELECT key FROM t WHERE n > 99;
+            UPDATE t SET n = n * 2; DELETE FROM t WHERE n IS NULL; UPDATE t SET n = n + 1 WHERE key = '{key}';
+            SELECT count(*) FROM t a JOIN t b USING (n); SELECT coalesce(n, 0) FROM t WHERE key IN ('{key}', 't:7')"""
+        for text in needing.split(";"):
+            with pytest.raises(psycopg.DataError, match=f'"{key}" does not fit its column "n"'):
+                client.execute(text)
+        with pytest.raises(psycopg.DataError), client.transaction():
+            client.execute(f"UPDATE t SET name = 'c' WHERE key = '{key}'; SELECT sum(n) FROM t")
+        assert client.execute("SELECT count(name) FROM t").fetchall() == [(8,)]
+        assert client.execute("SELECT count(n) FROM t WHERE name = 'a' AND n >= 0").fetchall() == [(7,)]
+        assert client.execute("UPDATE t SET name = name || 'c' WHERE name = 'b'").rowcount == 1
+        assert keys.hstrlen(key, "n") == len(unfit["n"])
+        assert client.execute("UPDATE t SET n = 1, name = 'a' WHERE name = 'bc'").rowcount == 1
+    assert client.execute("SELECT sum(n) FROM t").fetchall() == [(26,)]

@@ -23,7 +23,7 @@ from workers.engines.sql.wire import DUCKDB, Dialect, FetchByKey, TakeSnapshot, 
 
 VALUES = {
     '"Name" text': ["", "O'Neil", "é\\"],
-    "small smallint": ["-32768", "1.5"],
+    "small smallint": ["-32768", "1.0"],
     "n integer": ["7", "1e3"],
     "big bigint": ["-9223372036854775808", "0"],
     "price numeric(6, 2)": ["12.50", "-0.01"],

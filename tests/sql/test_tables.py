@@ -58,17 +58,16 @@ def test_rows_follow_changes(monkeypatch: pytest.MonkeyPatch) -> None:
             assert dict(zip(*(column.to_pylist() for column in found.columns), strict=True)) == wanted
 
 
-def test_a_value_that_does_not_fit_is_null() -> None:
-    shards = Shards([people()], 1)
-    rows = {"a": {0: "x", 1: "7"}, "b": {1: "seven"}, "c": {2: "2026-01-31"}, "d": {1: "1e2", 2: "soon"}}
-    shards.shelves[0].buffer_changes(b"".join(record(f"p:{key}", fields) for key, fields in rows.items()))
-    found = shards.ask("SELECT name, age, seen::text FROM people ORDER BY key").to_pylist()
-    assert [[*row.values()] for row in found] == [
-        ["x", 7, None],
-        [None, None, None],
-        [None, None, "2026-01-31"],
-        [None, 100, None],
-    ]
+def test_a_value_that_does_not_fit_fails_the_queries_that_need_it() -> None:
+    shards = Shards([people()], 2)
+    rows = {"a": {0: "x", 1: "7"}, "b": {0: "y", 1: "seven"}, "c": {2: "2026-01-31"}, "d": {1: "1e2", 2: "soon"}}
+    shards.shelves[1].buffer_changes(b"".join(record(f"p:{key}", fields) for key, fields in rows.items()))
+    for text in "SELECT max(age) FROM people", "SELECT key FROM people WHERE age IS NOT NULL":
+        with pytest.raises(SqlError, match='"p:b" does not fit its column "age"'):
+            shards.ask(text)
+    assert shards.ask("SELECT age FROM people WHERE name = 'x' AND age > 0").to_pylist() == [{"age": 7}]
+    shards.shelves[1].buffer_changes(record("p:b", {}))
+    assert shards.ask("SELECT age FROM people ORDER BY key")["age"].to_pylist() == [7, None, 100]
 
 
 def test_emptied_vshards_convert_no_columns(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -84,6 +84,10 @@ class NotInMemory(SqlError):
     """A table has outgrown its memory or is being loaded. Its rows can still be read from the store."""
 
 
+class UnfitValue(SqlError):
+    """A query needs a stored value that does not fit its column."""
+
+
 def connect(db: duckdb.DuckDBPyConnection, dialect: Dialect) -> duckdb.DuckDBPyConnection:
     """A new cursor with the dialect's settings."""
     settings = POSTGRES | {"TimeZone": quote_literal(dialect.zone)} if dialect.postgres else {}
@@ -99,6 +103,8 @@ def to_sql_error(error: Exception) -> SqlError:
         return error
     if isinstance(error, Refused):
         word, _, rest = str(error).partition(" ")
+        if word == "UNFIT":
+            return UnfitValue("22P02", rest)
         return (NotInMemory if NOT_IN_MEMORY.match(rest) else SqlError)(REFUSALS.get(word, "58000"), rest)
     first, *others = str(error).split("\n")
     kind, _, message = first[:MESSAGE_MAX].partition(": ")

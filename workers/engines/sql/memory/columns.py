@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from nodedb_node.native.columns import ChangeBatch
+from workers.engines.sql.memory.unfit_values import check_values_fit
 
 SEGMENT_ROWS = 1 << 16
 CHUNKS_MAX = 256  # the tail's chunks are merged above this number
@@ -258,9 +259,11 @@ class ColumnStore:
 
 
 def scan_parts(parts: Iterable[MaskedRows], columns: list[str] | None, condition: Any) -> Iterator[pa.Table]:
-    """Yields the wanted columns of the matching rows. Unused columns are dropped before rows are filtered."""
+    """Yields the wanted columns of the matching rows. Unused columns are dropped before rows are filtered. Raises
+    Refused."""
     asked = str(condition)  # contains the name of every column in the filter
     for part in parts:
+        check_values_fit(part.rows, part.alive, columns, condition)
         names = [name for name in part.rows.column_names if columns is None or name in columns or name in asked]
         rows = part.rows.select(names)
         rows = rows if part.alive is None else rows.filter(part.alive)

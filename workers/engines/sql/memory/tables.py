@@ -30,6 +30,7 @@ from workers.engines.sql.memory.snapshot import (
     deserialize_table,
     serialize_table,
 )
+from workers.engines.sql.memory.unfit_values import with_unfit_marks
 from workers.engines.sql.plan.index_choice import KEYS_MAX
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.conversion import arrow_schema_for_table, convert_texts
@@ -104,16 +105,28 @@ class CachedTable:
         return self.columns.snapshot_rows(served, now_ms, hashes, excludes)
 
     def _convert_batch(self, batch: ChangeBatch) -> tuple[pa.Table, Any]:
-        """The rows with the table's types, and how many values of each did not fit: they are NULL."""
+        """The rows with the table's types, and how many values of each did not fit."""
         texts = [_string_array(batch.rows, *buffers) for buffers in batch.columns]
         found, typed = [texts[0]], iter(texts[1 + len(self.table.columns) :])
         refused = np.frombuffer(batch.refused, np.uint8).copy()
+        has_binary_values, masks = refused.any(), dict[str, Any]()
         for column, stored in zip(self.table.columns, texts[1:], strict=False):
-            stored = pc.coalesce(next(typed), stored) if column.typed_path else stored
+            spellings = [next(typed), stored] if column.typed_path else [stored]
+            stored = pc.coalesce(*spellings) if column.typed_path else stored
             found.append(convert_texts(stored, column.type, column.unit))
             if found[-1].null_count > stored.null_count:
-                refused += pc.and_not(found[-1].is_null(), stored.is_null()).to_numpy(zero_copy_only=False)
-        return pa.table(found, schema=self.columns.schema), refused
+                masks[column.name] = pc.and_not(found[-1].is_null(), stored.is_null()).to_numpy(zero_copy_only=False)
+                refused += masks[column.name]
+            for mask in map(_binary_values_mask, spellings if has_binary_values else ()):
+                masks[column.name] = masks.get(column.name, False) | mask
+        rows = pa.table(found, schema=self.columns.schema)
+        return rows if self.table.is_owned else with_unfit_marks(rows, masks), refused
+
+
+def _binary_values_mask(texts: pa.Array) -> Any:
+    """Finds the values that are not UTF-8. csrc/search/columns.h gives them as NULLs that take a byte."""
+    offsets = np.frombuffer(texts.buffers()[1], np.int32, len(texts) + 1)
+    return (np.diff(offsets) > 0) & texts.is_null().to_numpy(zero_copy_only=False)
 
 
 def _string_array(rows: int, valid: bytes, offsets: bytes, data: bytes) -> pa.Array:

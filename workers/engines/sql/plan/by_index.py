@@ -224,4 +224,7 @@ class OutputList:
             with suppress(UnsupportedByPlan):
                 read = scalars.parser_for_column(column)
                 return pa.array([None if text is None else read(text) for text in texts], kind)
-        return as_extension_type(convert_texts(pa.array(texts, pa.string()), column.type, column.unit), kind)
+        stored = pa.array(texts, pa.string())
+        if (values := convert_texts(stored, column.type, column.unit)).null_count > stored.null_count:
+            raise UnsupportedByPlan  # a scan reports the value that does not fit
+        return as_extension_type(values, kind)

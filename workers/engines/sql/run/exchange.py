@@ -20,13 +20,14 @@ from nodedb_node.partition import VSHARDS
 from workers.engines.sql.database import to_sql_error
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.memory import series
-from workers.engines.sql.memory.columns import scan_parts
+from workers.engines.sql.memory.columns import MaskedRows, scan_parts
 from workers.engines.sql.memory.filters import serialize_filter
 from workers.engines.sql.memory.snapshot import deserialize_table
 from workers.engines.sql.run import shuffle
 from workers.engines.sql.run.cancellation import CancellableTask
-from workers.engines.sql.run.dataset import Dataset, with_row_estimate
+from workers.engines.sql.run.dataset import Dataset, Scanner, with_row_estimate
 from workers.engines.sql.run.peers import QueryParticipants
+from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.values.result_types import empty_table
 from workers.engines.sql.wire import Bucket, Fragment, Input, Piece, Scan
@@ -92,14 +93,22 @@ class RowExchange(CancellableTask):
     def register_inputs(self, cursor: duckdb.DuckDBPyConnection, inputs: Sequence[Input]) -> None:
         """Registers the inputs as tables of the cursor."""
         for one in inputs:
-            rows = Dataset(arrow_schema_for_table(one.table), partial(self._scan_table, one))
+            scan = self._scan_rows if one.table.is_kept_in_memory else self._scan_time_series
+            rows = Dataset(arrow_schema_for_table(one.table), partial(self._scan_noting_failure, partial(scan, one)))
             cursor.register(one.name, with_row_estimate(cursor, rows, one.table, one.rows) if len(inputs) > 1 else rows)
 
-    def _scan_table(self, wanted: Input, columns: list[str] | None, condition: Any) -> Iterator[pa.Table]:
+    def register_rows(self, cursor: duckdb.DuckDBPyConnection, name: str, table: Table, rows: pa.Table) -> None:
+        """Registers rows of `to_marked_arrow` with the columns of this table."""
+        schema = arrow_schema_for_table(table)
+        if table.is_owned:
+            cursor.register(name, rows.select(schema.names))
+        else:
+            scan = partial(scan_parts, [MaskedRows(rows, None)])
+            cursor.register(name, Dataset(schema, partial(self._scan_noting_failure, scan)))
+
+    def _scan_noting_failure(self, scan: Scanner, columns: list[str] | None, condition: Any) -> Iterator[pa.Table]:
         try:
-            yield from (self._scan_rows if wanted.table.is_kept_in_memory else self._scan_time_series)(
-                wanted, columns, condition
-            )
+            yield from scan(columns, condition)
         except (SqlError, Refused) as error:
             self._failed = to_sql_error(error)
             raise

@@ -29,6 +29,7 @@ from workers.engines.sql.database import (
 )
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory.snapshot import PIECE_BYTES, serialize_table
+from workers.engines.sql.memory.unfit_values import to_marked_arrow
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
 from workers.engines.sql.parse.syntax_tree import CLOSED, fold_case
 from workers.engines.sql.plan.join_placement import choose_placement
@@ -50,7 +51,7 @@ from workers.engines.sql.values.result_types import (
     primary_key_columns,
     with_declared_types,
 )
-from workers.engines.sql.values.storing import Texts, to_arrow
+from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.wire import DUCKDB, Dialect, Fragment, Input, Visible
 from workers.sidecar.link import Refused
 
@@ -154,7 +155,7 @@ class Query:
         try:
             prepared = self._prepare_query(self.tables())
             tables = [table for table in self.tables() if table.number in rows.found]
-            self._stored = {table.number: to_arrow(table, rows.found[table.number]) for table in tables}
+            self._stored = {table.number: to_marked_arrow(table, rows.found[table.number]) for table in tables}
             tables += [read.table for read in rows.snapshot]
             held = SnapshotSizes({}, 0, False)
             try:
@@ -271,13 +272,11 @@ class Query:
         sources = [*(one for one in inputs if one.table.name not in self._overlays), *stored]
         self._exchange.register_inputs(cursor, [one for one in sources if one.table.number not in self._stored])
         for one in (one for one in sources if one.table.number in self._stored):
-            cursor.register(
-                one.name, self._stored[one.table.number].select([name for name, _ in one.table.column_names_and_types])
-            )
+            self._exchange.register_rows(cursor, one.name, one.table, self._stored[one.table.number])
         for part, one in parts.items():
             (keys, rows), key = self._overlays[one.table.name], one.table.key_column
             cursor.register(f"{part} keys", pa.table({key: pa.array(keys, pa.string())}))
-            cursor.register(f"{part} rows", rows)
+            self._exchange.register_rows(cursor, f"{part} rows", one.table.with_key_column, rows)
             view = f'FROM "{part}" ANTI JOIN "{part} keys" USING ("{key}") UNION ALL FROM "{part} rows"'
             shown = ", ".join(quote_identifier(name) for name, _ in one.table.column_names_and_types)
             cursor.register(one.name, cursor.sql(f"SELECT {shown} FROM ({view})"))

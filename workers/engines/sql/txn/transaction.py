@@ -33,6 +33,7 @@ from workers.engines.sql.locks.session_locks import (
     table_lock_name,
 )
 from workers.engines.sql.locks.table import Strength
+from workers.engines.sql.memory.unfit_values import to_marked_arrow
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.locking import LockMode
 from workers.engines.sql.plan.statements import TableRead
@@ -56,7 +57,7 @@ from workers.engines.sql.txn.marks import (
 from workers.engines.sql.txn.ranges import PendingMembers, SeenRange, compare_command
 from workers.engines.sql.txn.renewal import MarkedKey, MarkRenewal, has_value
 from workers.engines.sql.txn.undo_log import UndoLog
-from workers.engines.sql.values.storing import Texts, to_arrow
+from workers.engines.sql.values.storing import Texts
 
 ROWS_MAX = 50_000  # fewer than the keys that a worker can watch
 BYTES_MAX = 16 << 20  # a transaction of the node takes 17 MiB, with its own framing
@@ -562,7 +563,7 @@ class Transaction:
         """What the session's queries see in place of the stored rows."""
         return {
             table.name: UncommittedRows(
-                list(rows), to_arrow(table, {key: row for key, row in rows.items() if row is not None})
+                list(rows), to_marked_arrow(table, {key: row for key, row in rows.items() if row is not None})
             )
             for table in tables
             if table.is_kept_in_memory and (rows := self.uncommitted_rows(table))

@@ -16,6 +16,7 @@ from typing import NamedTuple, cast
 
 import pyarrow as pa
 
+from workers.engines.sql.database import UnfitValue
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED, Expression, Insert, Update
@@ -265,7 +266,26 @@ class PrefixTableWriter:
 
     async def _match_by_query(self, update: Update, scope: QueryScope, step: StatementStep) -> Matching:
         """The matching rows, whose keys are then marked."""
-        needed = [KEY, *needed_columns(self.table, update)]
+        needed = needed_columns(self.table, update)
+        try:
+            return await self._match_columns(update, needed, scope, step)
+        except UnfitValue:
+            used = self._columns_used(update)
+            if used == needed or not self._transaction.is_one_statement:  # later statements would read whole rows
+                raise
+        keys, columns = await self._match_columns(update, used, scope, step)
+        old, unread = dict(zip(used, columns, strict=False)), Texts([None] * len(keys))
+        return keys, [old.get(name, unread) for name in needed] + columns[len(used) :]
+
+    def _columns_used(self, update: Update) -> list[str]:
+        """The columns whose old values decide what is written. An assigned member of a document is compared."""
+        text = " ".join(map(str, [update.sources, update.where, *update.assignments.values()]))
+        named = identifiers_in_text(text).union(update.assignments if self.table.kind == "json" else ())
+        is_whole = uses_whole_table(text, update.alias)
+        return [column.name for column in self.table.columns if is_whole or column.name.lower() in named]
+
+    async def _match_columns(self, update: Update, read: list[str], scope: QueryScope, step: StatementStep) -> Matching:
+        needed = [KEY, *read]
         found = await select_matches(lambda query: self._select(query, scope), self.table.name, update, needed)
         if found.num_rows > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
