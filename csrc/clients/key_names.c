@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "store/table_usage.h"
+
 static bool begins_with(const nd_arg *text, const char *prefix)
 {
     return text->len >= strlen(prefix) && memcmp(text->ptr, prefix, strlen(prefix)) == 0;
@@ -11,8 +13,7 @@ static bool begins_with(const nd_arg *text, const char *prefix)
 
 bool key_name_is_visible(const nd_acl_user *u, const nd_arg *name)
 {
-    return !u || u->unrestricted || !(begins_with(name, "sql:table:") || begins_with(name, "sql:index:")) ||
-           acl_may_read_row(u, name);
+    return !u || u->unrestricted || !nd_has_table_prefix(name) || acl_may_read_row(u, name);
 }
 
 uint64_t key_names_filter(const nd_acl_user *u, uint8_t *names, uint64_t *len)

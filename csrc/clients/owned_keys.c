@@ -7,9 +7,10 @@
 
 #include "clients/access.h"
 #include "clients/databases.h"
+#include "store/table_usage.h"
 
-#define PREFIX_BYTES 10
 #define NOT_KNOWN "TRYAGAIN this worker is still receiving the cluster's tables: try again in a moment"
+#define FLUSH_IN_MULTI "ERR inside MULTI, a flush would also empty the SQL tables: send it on its own"
 
 void nd_engine_set_owned_tables(nd_engine *e, const char *names)
 {
@@ -21,12 +22,9 @@ void nd_engine_set_owned_tables(nd_engine *e, const char *names)
 /* Returns the length of the table's name in a protected key, or 0. */
 static size_t table_name_length(const char *names, const nd_arg *key)
 {
-    if (!names || key->len <= PREFIX_BYTES ||
-        (memcmp(key->ptr, "sql:table:", PREFIX_BYTES) != 0 && memcmp(key->ptr, "sql:index:", PREFIX_BYTES) != 0))
-        return 0;
-    const uint8_t *name = key->ptr + PREFIX_BYTES, *end = memchr(name, ':', key->len - PREFIX_BYTES);
-    const size_t len = end ? (size_t)(end - name) : 0;
-    return len && (*names == '?' || memmem(names, strlen(names), name - 1, len + 2)) ? len : 0;
+    return names && nd_has_table_prefix(key)
+               ? nd_listed_table_name_length(&(nd_arg){(const uint8_t *)names, (uint32_t)strlen(names)}, key)
+               : 0;
 }
 
 bool is_sql_owned_key(const nd_engine *e, const nd_arg *key)
@@ -43,10 +41,16 @@ static const char *protected_key_error(access_state *a, const nd_arg *key)
         return NOT_KNOWN;
     snprintf(a->owned_error, sizeof a->owned_error,
              "ERR this key belongs to the SQL table \"%.*s\": change it with SQL", (int)len,
-             (const char *)key->ptr + PREFIX_BYTES);
+             (const char *)key->ptr + ND_TABLE_PREFIX_BYTES);
     for (char *p = a->owned_error; (p = strpbrk(p, "\r\n")) != NULL;)
         *p = ' ';
     return a->owned_error;
+}
+
+const char *queued_flush_error(const nd_engine *e, bool covers_database_0)
+{
+    const char *names = covers_database_0 ? e->access->owned_tables : NULL;
+    return !names ? NULL : *names == '?' ? NOT_KNOWN : FLUSH_IN_MULTI;
 }
 
 const char *sql_owned_key_error(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)

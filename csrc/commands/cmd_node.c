@@ -14,7 +14,9 @@
 #include "store/coll.h"
 #include "store/damage.h"
 #include "store/expiry.h"
+#include "store/once.h"
 #include "store/table_names.h"
+#include "store/table_usage.h"
 
 #define SCAN_ROWS_MAX 8192u /* most rows examined per call; COUNT is only a hint */
 
@@ -43,11 +45,18 @@ static void cmd_nd_expire(nd_cmd *c)
 /* nd.time ms: sets the time for the later commands of its entry (entry_time.h). It changes no row. */
 static void cmd_nd_time(nd_cmd *c) { nd_reply_raw(c->reply, "+OK\r\n", 5); }
 
-/* nd.flush: drops every row of the vShards given by the caller. */
+/* Drops all rows of a vShard, unless some may belong to tables. Returns 0 or -errno. */
+static int flush_unless_tables(nd_cmd *c, uint32_t vshard)
+{
+    const int has_tables = c->level >= ND_LEVEL_SPARED_TABLES ? nd_store_has_table_keys(c->store, vshard) : 0;
+    return has_tables < 0 ? has_tables : has_tables ? 0 : nd_flush_vshard_keeping_metadata(c->store, vshard);
+}
+
+/* nd.flush: drops every row of the vShards given by the caller, except in those with keys of tables. */
 static void cmd_nd_flush(nd_cmd *c)
 {
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++) {
-        int rc = nd_flush_vshard_keeping_metadata(c->store, v);
+        int rc = flush_unless_tables(c, v);
         if (rc < 0) {
             cmd_record_store_error(c, rc);
             return;
@@ -57,6 +66,8 @@ static void cmd_nd_flush(nd_cmd *c)
 }
 
 /* ---- databases ---- */
+
+#define ALL_DATABASES UINT32_MAX /* "*" as an argument; it includes the replies that ONCE keeps */
 
 /* Returns the database number in argv[i]. Python issues these commands, and has validated it. */
 static uint32_t database_arg(const nd_cmd *c, uint32_t i)
@@ -74,12 +85,12 @@ static bool is_only_database_in_vshard(const nd_cmd *c, uint32_t vshard, uint64_
     return !has_replies && keys == nd_store_count(c->store, vshard);
 }
 
-/* nd.flushdb db: instantly drops the vShards that hold only rows of this database. */
+/* nd.flushdb db: instantly drops the vShards that hold only rows of this database, and none of tables. */
 static void cmd_nd_flushdb(nd_cmd *c)
 {
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++) {
         uint64_t expiring, rows = nd_store_db_key_count(c->store, v, database_arg(c, 1), &expiring);
-        int rc = rows > 0 && is_only_database_in_vshard(c, v, rows) ? nd_flush_vshard_keeping_metadata(c->store, v) : 0;
+        int rc = rows > 0 && is_only_database_in_vshard(c, v, rows) ? flush_unless_tables(c, v) : 0;
         if (rc < 0) {
             cmd_record_store_error(c, rc);
             return;
@@ -90,7 +101,8 @@ static void cmd_nd_flushdb(nd_cmd *c)
 
 typedef struct found_keys {
     uint32_t db;
-    uint8_t *bytes; /* u32 length, key, ... */
+    nd_arg spared_tables; /* their names, as for nd_listed_table_name_length */
+    uint8_t *bytes;       /* u32 length, key, ... */
     size_t len, cap;
     uint32_t n;
 } found_keys;
@@ -98,8 +110,10 @@ typedef struct found_keys {
 static void collect_database_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
     found_keys *f = ctx;
-    (void)row;
-    if (nd_db_of_key(key) != f->db)
+    const bool is_all = f->db == ALL_DATABASES;
+    /* A row of this type without a value is the timer of a hash's fields (hash.h), and ends by itself. */
+    const bool is_covered = row->type == ND_TYPE_ANSWER ? is_all && row->len > 0 : is_all || nd_db_of_key(key) == f->db;
+    if (!is_covered || nd_listed_table_name_length(&f->spared_tables, key))
         return;
     if (f->cap - f->len < 4 + (size_t)key->len) {
         f->cap = 2 * f->cap + 4 + key->len;
@@ -187,9 +201,16 @@ static void cmd_nd_free(nd_cmd *c)
         nd_reply_raw(c->reply, "+OK\r\n", 5);
 }
 
+static uint32_t databases_arg(const nd_cmd *c, uint32_t i)
+{
+    return cmd_is_word(&c->argv[i], "*") ? ALL_DATABASES : database_arg(c, i);
+}
+
 static uint64_t database_row_count(const nd_cmd *c, uint32_t vshard, uint32_t db)
 {
     uint64_t expiring;
+    if (db == ALL_DATABASES)
+        return nd_store_count(c->store, vshard) + nd_store_saved_reply_count(c->store, vshard);
     return nd_store_db_key_count(c->store, vshard, db, &expiring);
 }
 
@@ -202,12 +223,13 @@ static void collect_key_if_room(void *ctx, const nd_arg *key, const nd_row *row)
         collect_database_key(ctx, key, row);
 }
 
-/* nd.dbkeys vshard db cursor: replies with the next cursor (nil at the end), followed by some of the database's keys as
+/* nd.dbkeys vshard db cursor [tables]: replies with the next cursor (nil at the end), followed by some of the database's keys as
  * they are stored, including expired ones. The caller must delete them before it goes on, because the cursor stays in
- * place if they were too long for one reply. Another store's cursor restarts the vShard. */
+ * place if they were too long for one reply. Another store's cursor restarts the vShard. The keys of the named tables are left
+ * out. */
 void cmd_nd_dbkeys(nd_cmd *c)
 {
-    found_keys f = {.db = database_arg(c, 2)};
+    found_keys f = {.db = databases_arg(c, 2), .spared_tables = c->argc > 4 ? c->argv[4] : (nd_arg){0}};
     uint64_t vshard, from;
     if (!nd_parse_u64(c->argv[1].ptr, c->argv[1].len, &vshard) || vshard < c->vshard_first || vshard > c->vshard_last ||
         !nd_parse_u64(c->argv[3].ptr, c->argv[3].len, &from)) {
@@ -217,7 +239,7 @@ void cmd_nd_dbkeys(nd_cmd *c)
     const uint64_t tag = nd_store_scan_cursor_tag(c->store), all = nd_store_count(c->store, (uint32_t)vshard);
     uint64_t next = from = (from & ND_SCAN_FREE_BITS) == tag ? from : 0;
     const uint32_t rows = all > 0 && all < DBKEYS_ROWS ? (uint32_t)all : DBKEYS_ROWS;
-    const int rc = nd_store_scan(c->store, (uint32_t)vshard, &next, rows, INT64_MIN, collect_key_if_room, &f);
+    const int rc = nd_store_scan_all(c->store, (uint32_t)vshard, &next, rows, collect_key_if_room, &f);
     if (rc < 0) {
         free(f.bytes);
         cmd_record_store_error(c, rc);
@@ -308,7 +330,7 @@ static void cmd_nd_ttls(nd_cmd *c)
  * database. */
 static void cmd_nd_dbrows(nd_cmd *c)
 {
-    uint32_t db = database_arg(c, 1), found = 0;
+    uint32_t db = databases_arg(c, 1), found = 0;
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++)
         found += database_row_count(c, v, db) != 0;
     nd_reply_array(c->reply, 2 * (uint64_t)found);

@@ -163,8 +163,13 @@ double cmd_arg_double(nd_cmd *c, uint32_t i, const char *text)
 
 nd_origin cmd_new_collection_context(nd_cmd *c)
 {
-    return (nd_origin){c->stamp, c->number, nd_mix64(c->seed), &c->paged, c->level && c->level < ND_LEVEL_LONG_OFFSETS,
-                       c->guard};
+    return (nd_origin){c->stamp,
+                       c->number,
+                       nd_mix64(c->seed),
+                       &c->paged,
+                       c->level && c->level < ND_LEVEL_LONG_OFFSETS,
+                       c->guard,
+                       c->level >= ND_LEVEL_SPARED_TABLES};
 }
 
 void cmd_open_coll(nd_cmd *c, uint32_t i, uint8_t type, nd_coll *h)

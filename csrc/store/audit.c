@@ -19,7 +19,8 @@ typedef struct tally {
     MDB_txn *txn;
     uint64_t rows, hash, bytes;
     uint64_t data_bytes; /* `bytes` without the rows that a stage replaces or deletes */
-    nd_store *scrubbed;  /* the store being scrubbed; NULL in an audit from another process */
+    nd_table_usage tables;
+    nd_store *scrubbed; /* the store being scrubbed; NULL in an audit from another process */
     uint32_t slice;
 } tally;
 
@@ -57,6 +58,7 @@ static int tally_row(tally *t, uint32_t slice, uint32_t over, const nd_disk_row 
         return rc < 0 ? rc : 0;
     t->rows++;
     t->data_bytes += (uint64_t)row->key.len + row->len;
+    nd_count_table_row(&t->tables, row);
     t->hash += nd_disk_row_hash(row);
     return 0;
 }
@@ -280,7 +282,7 @@ int nd_scrub_vshard(nd_store *s, uint32_t vshard, bool add_checksums, nd_scrubbe
         return rc;
     rc = verify_vshard(&t, vshard);
     nd_lmdb_shared_read_end(t.io, t.txn);
-    *out = (nd_scrubbed){t.bytes, t.data_bytes, t.hash};
+    *out = (nd_scrubbed){t.bytes, t.data_bytes, t.hash, t.tables};
     if (rc == 0 && add_checksums && t.slice && (rc = add_checksums_to_slice(s, t.slice)) == 0)
         rc = add_checksums_to_slice(s, t.slice | ND_SLICE_PAGES);
     finding found = {vshard, t.slice, rc};

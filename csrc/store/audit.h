@@ -23,6 +23,7 @@ int nd_audit_vshard(nd_audit *a, uint32_t vshard, uint64_t *bytes);
 typedef struct nd_scrubbed {
     uint64_t read_bytes;
     uint64_t data_bytes, hash; /* of the vShard's stored rows, if they are intact */
+    nd_table_usage tables;
 } nd_scrubbed;
 
 /* As nd_audit_vshard. With add_checksums, an intact vShard's rows that lack them are written again. */

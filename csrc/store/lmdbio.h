@@ -17,6 +17,7 @@
 #include "base/hash.h"
 #include "store/readahead.h"
 #include "store/rowhash.h"
+#include "store/store.h"
 
 #define ND_SMALL_PAGE_BYTES 4096
 #define ND_ROW_KEY_SHORT_MAX 400 /* longer keys are stored under a second hash */
@@ -81,8 +82,10 @@ typedef struct nd_vshard_head {
     uint32_t slice, group;
     uint64_t applied_index, applied_term, count, hash, expiring, answers, pages, orphans;
     nd_numbered numbered;
-    uint64_t bytes;   /* of the keys and values; stored in a row of its own, which nd_lmdb_vshard_bytes reads */
-    bool lacks_bytes; /* `bytes` is unknown or estimated, and is not stored */
+    uint64_t bytes;        /* of the keys and values; stored in a row of its own, which nd_lmdb_vshard_bytes reads */
+    bool lacks_bytes;      /* `bytes` is unknown or estimated, and is not stored */
+    nd_table_usage tables; /* likewise in a row of its own */
+    bool lacks_tables;
 } nd_vshard_head;
 
 typedef struct nd_wtx {

@@ -154,7 +154,7 @@ static int decode_vshard_header(const uint8_t *p, size_t len, nd_vshard_head *ou
 {
     if (len != VSHARD_BYTES && (len < VSHARD_BYTES_PAGES || (len - VSHARD_BYTES_PAGES) % NUMBERED_BYTES))
         return -EUCLEAN;
-    *out = (nd_vshard_head){.lacks_bytes = true};
+    *out = (nd_vshard_head){.lacks_bytes = true, .lacks_tables = true};
     out->slice = (uint32_t)get_little_endian(&p, 4);
     out->group = (uint32_t)get_little_endian(&p, 4);
     out->applied_index = get_little_endian(&p, 8);
@@ -228,32 +228,57 @@ static uint64_t mean_row_bytes(nd_lmdb *io, MDB_txn *txn)
     return pages * stat.ms_psize / stat.ms_entries;
 }
 
-#define SIZE_ROW_BYTES 16
+#define COUNTS_MAX 2
 
-/* Older versions change a vShard without updating its size, so the size names the state hash that it belongs to. It has
- * no second copy, as a rebuild counts the rows again. */
+/* Older versions change a vShard without updating its sizes, so a row of counts names the state hash that it belongs
+ * to. It has no second copy, as a rebuild counts the rows again. */
+static int put_counts(nd_lmdb *io, nd_wtx *w, uint8_t name, uint32_t vshard, uint64_t hash, const uint64_t *counts,
+                      size_t n)
+{
+    uint8_t key[META_KEY_BYTES] = {name}, b[8 + 8 * COUNTS_MAX], *p = b;
+    put_big_endian(key + 1, vshard, 4);
+    put_little_endian(&p, hash, 8);
+    for (size_t i = 0; i < n; i++)
+        put_little_endian(&p, counts[i], 8);
+    return put_single_copy(io, w->txn, (MDB_val){sizeof key, key}, (MDB_val){8 + 8 * n, b});
+}
+
+/* Returns 1 with the counts, 0 if none are stored for this state hash, or -errno. */
+static int get_counts(nd_lmdb *io, MDB_txn *txn, uint8_t name, uint32_t vshard, uint64_t hash, uint64_t *counts,
+                      size_t n)
+{
+    MDB_val v;
+    const int rc = meta_get(io, txn, name, vshard, &v);
+    if (rc <= 0)
+        return rc;
+    const uint8_t *p = v.mv_data;
+    if (v.mv_size != 8 + 8 * n || get_little_endian(&p, 8) != hash)
+        return 0;
+    for (size_t i = 0; i < n; i++)
+        counts[i] = get_little_endian(&p, 8);
+    return 1;
+}
+
 static int put_vshard_bytes(nd_lmdb *io, nd_wtx *w, uint32_t vshard, const nd_vshard_head *head)
 {
-    uint8_t key[META_KEY_BYTES] = {'B'}, b[SIZE_ROW_BYTES], *p = b;
-    if (head->lacks_bytes)
-        return 0;
-    put_big_endian(key + 1, vshard, 4);
-    put_little_endian(&p, head->hash, 8);
-    put_little_endian(&p, head->bytes, 8);
-    return put_single_copy(io, w->txn, (MDB_val){sizeof key, key}, (MDB_val){sizeof b, b});
+    const uint64_t tables[] = {head->tables.keys, head->tables.bytes};
+    const int rc = head->lacks_bytes ? 0 : put_counts(io, w, 'B', vshard, head->hash, &head->bytes, 1);
+    return rc < 0 || head->lacks_tables ? rc : put_counts(io, w, 'T', vshard, head->hash, tables, 2);
 }
 
 int nd_lmdb_vshard_bytes(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, nd_vshard_head *head)
 {
-    MDB_val v;
     const uint64_t rows = head->count + head->pages;
-    const int rc = meta_get(io, txn, 'B', vshard, &v);
-    if (rc < 0)
-        return rc;
-    const uint8_t *p = rc == 1 && v.mv_size == SIZE_ROW_BYTES ? v.mv_data : NULL;
-    const bool is_current = p && get_little_endian(&p, 8) == head->hash;
-    head->bytes = is_current ? get_little_endian(&p, 8) : rows * mean_row_bytes(io, txn);
-    head->lacks_bytes = !is_current && rows > 0;
+    uint64_t tables[2] = {0};
+    const int has_bytes = get_counts(io, txn, 'B', vshard, head->hash, &head->bytes, 1);
+    const int has_tables = has_bytes == 1 ? get_counts(io, txn, 'T', vshard, head->hash, tables, 2) : has_bytes;
+    if (has_tables < 0)
+        return has_tables;
+    if (!has_bytes)
+        head->bytes = rows * mean_row_bytes(io, txn);
+    head->tables = (nd_table_usage){tables[0], tables[1]};
+    head->lacks_bytes = !has_bytes && rows > 0;
+    head->lacks_tables = !has_tables && rows > 0;
     return 0;
 }
 

@@ -23,7 +23,6 @@
 #define TYPE_GRAPHS_MAX 13
 #define TYPE_OWN_MIN 64        /* pages and orphans */
 #define COLLECTION_ID_BYTES 12 /* leading bytes of a page's name; its number follows (tree.c) */
-#define PAGE_NAME_BYTES 18
 
 typedef struct row_key {
     uint8_t bytes[ND_ROW_KEY_BYTES_MAX];

@@ -106,7 +106,8 @@ static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_gro
         .filter_blocks = should_save_filter(s, v, all_leaves) ? nd_filter_block_count(v, filter_bits) : 0,
         .slice_durable = v->slice_durable,
         .head = {v->slice, v->founder, index, g->applied_term, v->keys.count, v->hash, v->expiring, v->answers,
-                 v->pages.count, v->orphans, v->numbered, v->bytes, v->size.is_estimated},
+                 v->pages.count, v->orphans, v->numbered, v->bytes, v->size.is_estimated, v->tables,
+                 v->size.lacks_tables},
     };
     v->dirty = (nd_vec){0};
     v->slice_drop = 0;
@@ -286,6 +287,7 @@ static void finish_job_cleanup(nd_store *s, nd_vs *v, nd_job *job, bool committe
     if (committed) {
         v->size.stored_hash = job->head.hash;
         v->size.stored_bytes = job->head.bytes;
+        v->size.stored_tables = job->head.tables;
     }
     if (!job->orphan) {
         v->slice_durable = v->slice_durable || committed;
@@ -347,6 +349,7 @@ int nd_vs_detach_rows(nd_store *s, nd_vs *v)
     v->keys = v->pages = (nd_space){0};
     v->dirty = (nd_vec){0};
     nd_adjust_data_bytes(s, v, -v->bytes);
+    nd_adjust_table_usage(s, v, (nd_table_usage){-v->tables.keys, -v->tables.bytes});
     v->size = (nd_size_state){0};
     v->hash = v->expiring = v->resident_expiring = v->answers = 0;
     v->numbered = (nd_numbered){0};

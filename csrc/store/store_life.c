@@ -117,7 +117,7 @@ static int load_vshard_header(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t g
             return -EINVAL;
         if ((rc = nd_lmdb_vshard_bytes(&s->io, s->io.reader, vshard, head)) < 0)
             return rc;
-        v->size = (nd_size_state){head->hash, head->bytes, head->lacks_bytes, false};
+        v->size = (nd_size_state){head->hash, head->bytes, head->lacks_bytes, false, head->lacks_tables, head->tables};
         v->slice = head->slice;
         v->slice_durable = true;
         v->keys.count = head->count;
@@ -164,6 +164,7 @@ int nd_store_acquire_split_vshard(nd_store *s, uint32_t vshard, uint32_t founder
         return rc;
     s->vs[vshard] = v;
     nd_adjust_data_bytes(s, &s->vs[vshard], v.size.stored_bytes);
+    nd_adjust_table_usage(s, &s->vs[vshard], v.size.stored_tables);
     rc = nd_load_quarantine(s, vshard);
     if (rc == 0)
         nd_load_vshard_filter(s, &s->vs[vshard], &head);
@@ -256,18 +257,22 @@ uint64_t nd_store_data_bytes(const nd_store *s) { return (int64_t)s->data_bytes 
 bool nd_store_estimates_data_bytes(const nd_store *s)
 {
     for (uint32_t i = 0; i < ND_VSHARDS; i++)
-        if (s->vs[i].owned && s->vs[i].size.is_estimated)
+        if (s->vs[i].owned && s->vs[i].size.lacks_tables)
             return true;
     return false;
 }
 
-void nd_store_correct_data_bytes(nd_store *s, uint32_t vshard, uint64_t hash, uint64_t bytes)
+void nd_store_correct_data_bytes(nd_store *s, uint32_t vshard, uint64_t hash, uint64_t bytes, nd_table_usage tables)
 {
     nd_vs *v = &s->vs[vshard];
-    if (!v->owned || !v->size.is_estimated || v->size.stored_hash != hash)
+    if (!v->owned || !v->size.lacks_tables || v->size.stored_hash != hash)
         return;
     nd_adjust_data_bytes(s, v, bytes - v->size.stored_bytes);
+    tables.keys += v->tables.keys - v->size.stored_tables.keys;
+    tables.bytes += v->tables.bytes - v->size.stored_tables.bytes;
     v->size = (nd_size_state){.is_unsaved = true};
+    v->tables = (nd_table_usage){0};
+    nd_adjust_table_usage(s, v, tables);
 }
 
 uint64_t nd_store_vshard_bytes(const nd_store *s, uint32_t vshard)

@@ -474,6 +474,7 @@ static int reset_vshard_after_install(const nd_install *in, uint64_t applied_ind
     v->cold_due = ND_COLD_DUE_UNKNOWN;
     v->applied_index = applied_index;
     nd_adjust_data_bytes(in->s, v, in->head.bytes);
+    nd_adjust_table_usage(in->s, v, in->head.tables);
     return nd_quarantine_lift(&in->s->io, in->vshard);
 }
 

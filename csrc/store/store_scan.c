@@ -136,14 +136,9 @@ uint64_t nd_store_scan_cursor_tag(const nd_store *s)
     return tag | 1ull << 21; /* never 0, also in a cursor of SCAN, which drops the low 21 bits */
 }
 
-int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_max, int64_t now_ms, nd_scan_fn fn,
-                  void *ctx)
-{
-    return nd_store_scan_coarsely(s, vshard, cursor, CURSOR_STEP, rows_max, now_ms, fn, ctx);
-}
-
-int nd_store_scan_coarsely(nd_store *s, uint32_t vshard, uint64_t *cursor, uint64_t granularity, uint32_t rows_max,
-                           int64_t now_ms, nd_scan_fn fn, void *ctx)
+/* Visits the rows that are live at *now_ms, or all rows if that is NULL. */
+static int scan_rows(nd_store *s, uint32_t vshard, uint64_t *cursor, uint64_t granularity, uint32_t rows_max,
+                     const int64_t *now_ms, nd_scan_fn fn, void *ctx)
 {
     nd_vs *v = nd_vshard_state(s, vshard);
     merge m;
@@ -164,7 +159,7 @@ int nd_store_scan_coarsely(nd_store *s, uint32_t vshard, uint64_t *cursor, uint6
         rows++;
         if (v->has_unseen_keys)
             nd_table_names_add(s, &next.key);
-        if (!is_expired_or_internal(&next.row, now_ms))
+        if (!now_ms || !is_expired_or_internal(&next.row, *now_ms))
             fn(ctx, &next.key, &next.row);
     }
     merge_close(&m);
@@ -177,6 +172,23 @@ int nd_store_scan_coarsely(nd_store *s, uint32_t vshard, uint64_t *cursor, uint6
         v->seen_below = *cursor > v->seen_below ? *cursor : v->seen_below;
     }
     return (int)rows;
+}
+
+int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_max, int64_t now_ms, nd_scan_fn fn,
+                  void *ctx)
+{
+    return scan_rows(s, vshard, cursor, CURSOR_STEP, rows_max, &now_ms, fn, ctx);
+}
+
+int nd_store_scan_coarsely(nd_store *s, uint32_t vshard, uint64_t *cursor, uint64_t granularity, uint32_t rows_max,
+                           int64_t now_ms, nd_scan_fn fn, void *ctx)
+{
+    return scan_rows(s, vshard, cursor, granularity, rows_max, &now_ms, fn, ctx);
+}
+
+int nd_store_scan_all(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_max, nd_scan_fn fn, void *ctx)
+{
+    return scan_rows(s, vshard, cursor, CURSOR_STEP, rows_max, NULL, fn, ctx);
 }
 
 bool nd_store_sample_expiring(nd_store *s, uint32_t vshard, uint32_t rows_max, int64_t now_ms, nd_scan_fn fn, void *ctx)

@@ -10,6 +10,7 @@
 #include "channels/tracking.h"
 #include "clients/access.h"
 #include "clients/databases.h"
+#include "clients/owned_keys.h"
 #include "clients/moved.h"
 #include "engine/entry.h"
 #include "groups/coordinator/fan_out.h"
@@ -519,6 +520,9 @@ static bool queue_python_command(nd_engine *e, conn *c, const nd_cmdrow *row, co
     if (command_has_name(row, "shutdown"))
         return refuse_command(e, c, "ERR Command not allowed inside a transaction");
     const uint32_t flush_argc = e->empty_row->level <= e->level ? rewrite_flush(e, c, row, argv, argc, flush) : 0;
+    const char *error = flush_argc ? queued_flush_error(e, c->db == 0 || command_has_name(row, "flushall")) : NULL;
+    if (error)
+        return refuse_command(e, c, error);
     if (flush_argc)
         return queue_flush(e, c, flush, flush_argc);
     if (m->python_commands.commands.len + peer_command_bytes(argv, argc) > TXN_BYTES_MAX)

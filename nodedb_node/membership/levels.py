@@ -134,6 +134,8 @@ SQL_LATE_PRIMARY_KEYS = 14  # an added primary key names the rows: workers/engin
 SQL_NOT_VALID = 14  # constraints whose older rows have not been checked: workers/engines/sql/schema/table.py
 SQL_KEPT_SNAPSHOTS = 14  # a read-only transaction keeps a snapshot: workers/engines/sql/session/read_only_snapshot.py
 
+SPARED_TABLES = 15  # flushes and eviction leave the rows of SQL tables alone: csrc/store/table_usage.h
+
 
 def format_nodes(numbers: Sequence[int]) -> str:
     """Formats node numbers for a message, as in "node 1 and node 3"."""

@@ -13,23 +13,25 @@ class ScrubbedVShard(NamedTuple):
     read_bytes: int
     data_bytes: int
     state_hash: int
+    tables: tuple[int, int]  # the keys and bytes of SQL tables
 
 
 def scrub_vshard(store: Store, vshard: int, add_checksums: bool) -> ScrubbedVShard:
     """Reads the vShard's stored rows, and marks it if they are damaged."""
     found = ffi.new("nd_scrubbed *")
     damaged = check(lib.nd_scrub_vshard(store.handle, vshard, add_checksums, found), f"scrub of vShard {vshard}")
-    return ScrubbedVShard(bool(damaged), vshard, found.read_bytes, found.data_bytes, found.hash)
+    tables = found.tables.keys, found.tables.bytes
+    return ScrubbedVShard(bool(damaged), vshard, found.read_bytes, found.data_bytes, found.hash, tables)
 
 
 def estimates_size(store: Store) -> bool:
-    """Whether the size of some vShard's data is only estimated. Only for the loop's thread."""
+    """Whether some vShard's size, or the share of tables in it, is unknown. Only for the loop's thread."""
     return bool(lib.nd_store_estimates_data_bytes(store.handle))
 
 
 def correct_size(store: Store, found: ScrubbedVShard) -> None:
     """Replaces the estimate of an intact vShard, unless a checkpoint came in between. Only for the loop's thread."""
-    lib.nd_store_correct_data_bytes(store.handle, found.vshard, found.state_hash, found.data_bytes)
+    lib.nd_store_correct_data_bytes(store.handle, found.vshard, found.state_hash, found.data_bytes, found.tables)
 
 
 def cancel_scrub(store: Store) -> None:

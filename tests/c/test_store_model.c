@@ -4,6 +4,7 @@
 #include "store/rowhash.h"
 
 #include "store/store_impl.h"
+#include "store/table_usage.h"
 #include "store_test.h"
 
 #define VSHARDS 4
@@ -31,21 +32,24 @@ typedef struct world {
     uint8_t met[KEYS];
 } world;
 
-/* Key k: some empty, some long enough for the second hash. */
+/* Key k: some empty, some long enough for the second hash, and some of SQL tables. */
 static nd_arg key_of(uint32_t k, uint8_t buf[1024])
 {
     uint32_t len = k == 0 ? 0 : k % 17 == 0 ? 401 + k : 4 + k % 30;
     memset(buf, 'a' + (int)(k % 3), len);
+    const uint32_t prefix = k % 5 == 2 ? ND_TABLE_PREFIX_BYTES : 0;
+    memmove(buf + prefix, buf, len);
+    memcpy(buf, "sql:table:", prefix);
     if (len)
-        memcpy(buf, &k, 4);
-    return (nd_arg){buf, len};
+        memcpy(buf + prefix, &k, 4);
+    return (nd_arg){buf, prefix + len};
 }
 
 static uint32_t number_of(const nd_arg *key)
 {
     uint32_t k = 0;
     if (key->len)
-        memcpy(&k, key->ptr, 4);
+        memcpy(&k, key->ptr + (nd_has_table_prefix(key) ? ND_TABLE_PREFIX_BYTES : 0), 4);
     return k;
 }
 
@@ -202,6 +206,7 @@ static void check_all(world *w)
     uint64_t expiring = 0, rows = 0;
     for (uint32_t v = 0; v < VSHARDS; v++) {
         uint64_t count = 0, hash = 0;
+        nd_table_usage tables = {0};
         for (uint32_t k = 0; k < KEYS; k++) {
             uint8_t buf[1024];
             nd_arg key = key_of(k, buf);
@@ -209,10 +214,14 @@ static void check_all(world *w)
             if (!r->val)
                 continue;
             count++;
+            tables.keys += nd_has_table_prefix(&key);
+            tables.bytes += nd_has_table_prefix(&key) ? key.len + r->len : 0;
             expiring += r->expire_ms != 0;
             hash += nd_rowhash(nd_rowhash_key(key.ptr, key.len), ND_TYPE_STRING, r->expire_ms, r->val, r->len);
         }
         ND_ASSERT(nd_store_count(w->s, v) == count && nd_store_hash(w->s, v) == hash);
+        const nd_table_usage counted = nd_store_table_usage(w->s, v);
+        ND_ASSERT(counted.keys == tables.keys && counted.bytes == tables.bytes);
         rows += count;
         check_scan(w, v);
         ND_ASSERT(!expiry_index_differs(w->s, v));

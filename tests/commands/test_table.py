@@ -17,6 +17,7 @@ from workers.frontend.handlers import (
     auth,
     clients,
     connection,
+    flush,
     functions,
     graphs,
     keyspace,
@@ -61,7 +62,7 @@ def test_every_row_is_accepted_by_c() -> None:
 
 def test_who_runs_a_command() -> None:
     """A C function, a Python handler or the engine itself; containers that only have subcommands have none."""
-    handlers = {**connection.HANDLERS, **server.HANDLERS, **keyspace.HANDLERS}
+    handlers = {**connection.HANDLERS, **server.HANDLERS, **keyspace.HANDLERS, **flush.HANDLERS}
     handlers |= {**acl.HANDLERS, **acl.ASYNC_HANDLERS, **auth.HANDLERS, **clients.HANDLERS, **admin.HANDLERS}
     handlers |= scripts.HANDLERS | functions.HANDLERS | search.HANDLERS | series.HANDLERS | tracking.HANDLERS
     handlers |= graphs.HANDLERS | sql.HANDLERS | search_config.HANDLERS | sync.HANDLERS

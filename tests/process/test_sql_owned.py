@@ -261,13 +261,6 @@ def test_differences_between_rows_and_entries_are_found_and_repaired(node, keys)
     keys.flushall()
 
 
-def test_flushall_empties_the_table_and_its_indexes(client, keys):
-    client.execute(f"{PARENT}; INSERT INTO p VALUES (1, 'a')")
-    keys.flushall()
-    assert rows(client, "SELECT * FROM p WHERE code = 'a'") == []
-    client.execute("INSERT INTO p VALUES (1, 'a')")
-
-
 def test_foreign_keys(client):
     client.execute(f"{PARENT}; CREATE TABLE c (p int REFERENCES p, code text REFERENCES p (code) ON DELETE RESTRICT)")
     client.execute("INSERT INTO p VALUES (1, 'a'), (2, 'b'), (3, 'c'); INSERT INTO c VALUES (1, NULL), (NULL, 'b')")

@@ -74,6 +74,8 @@ class RoundExecutor:
         self._witnesses.reset()
         derived.drop_indexes_and_tables(self._clients[0])
         self._indexes = self._tables = False
+        if number % 2:  # the owned table must outlast the flush
+            self._owned.audit(self._clients[0], self._clients[0])
         for command in ((b"FLUSHALL",), (b"FUNCTION", b"LOAD", b"REPLACE", ways.LIBRARY)):
             if (reply := self._clients[0].call(*command)).startswith(b"-"):
                 raise Finding("unexpected reply", f"{command[0]!r} got {reply!r}")

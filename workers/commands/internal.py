@@ -55,7 +55,7 @@ ROWS = (
         more_flags=Flag.INTERNAL | Flag.GROUP_ALL | Flag.LEADER, level=3),
     row("nd.dropdb", 60, 2, "write", "1.0.0", "Deletes a database's keys in one vShard.", function="nd_dropdb",
         more_flags=Flag.INTERNAL | Flag.LEADER, level=3),
-    row("nd.dbkeys", 802, 4, "readonly", "1.0.0", "Some of a database's keys in one vShard, as they are stored.",
+    row("nd.dbkeys", 802, -4, "readonly", "1.0.0", "Some of a database's keys in one vShard, as they are stored.",
         function="nd_dbkeys", more_flags=Flag.INTERNAL | Flag.GROUP_ALL | Flag.LEADER, level=12),
     row("nd.dropkeys", 803, -2, "write", "1.0.0", "Deletes keys of one vShard for a flush.", function="nd_dropkeys",
         more_flags=Flag.INTERNAL | Flag.LEADER, level=12),

@@ -7,6 +7,7 @@ number in csrc/groups/engines/feed.h, a field in EngineCatalog and an entry in E
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
 
 from msgspec import structs
 
@@ -15,7 +16,7 @@ from workers.engines.graph.service import GraphService
 from workers.engines.search.schema import IndexCatalog
 from workers.engines.search.service import SearchService
 from workers.engines.sql.schema.claims import Claims
-from workers.engines.sql.schema.table import Table
+from workers.engines.sql.schema.table import ROWS_PREFIX, Table
 from workers.engines.sql.service import SqlService
 from workers.sidecar.router import Service
 
@@ -27,8 +28,12 @@ class EngineCatalog(IndexCatalog, frozen=True, omit_defaults=True):
     claims: Claims = {}  # noqa: RUF012 - likewise
 
     def after_flush(self) -> EngineCatalog:
-        """The catalog after all keys were deleted: indexes are dropped, as in Redis, and tables stay."""
-        return EngineCatalog(next_number=self.next_number, tables=self.tables, claims=self.claims)
+        """The catalog after a flush. Indexes are dropped, as in Redis, except those on the rows of owned tables."""
+        spared = tuple(ROWS_PREFIX.format(table.name) for table in self.tables if table.is_owned)
+        kept = [index for index in self.indexes if index.prefixes and all(p.startswith(spared) for p in index.prefixes)]
+        if not kept:
+            return EngineCatalog(next_number=self.next_number, tables=self.tables, claims=self.claims)
+        return reduce(EngineCatalog.without_index, (index for index in self.indexes if index not in kept), self)
 
     def table(self, name: str) -> Table | None:
         return next((table for table in self.tables if table.name == name), None)

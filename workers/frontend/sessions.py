@@ -61,6 +61,7 @@ from workers.frontend.handlers import (
     auth,
     clients,
     connection,
+    flush,
     functions,
     graphs,
     keyspace,
@@ -107,6 +108,7 @@ HANDLERS = {**connection.HANDLERS, **server.HANDLERS, **acl.HANDLERS}
 # A handler returns None to hand the command back to the engine, after supplying what the engine lacked.
 ASYNC_HANDLERS: dict[str, Callable[[HandlerContext, list[bytes]], Awaitable[bytes | None]]] = {
     **keyspace.HANDLERS,
+    **flush.HANDLERS,
     **multikey.HANDLERS,
     **sort.HANDLERS,
     **auth.HANDLERS,
@@ -131,7 +133,7 @@ ASYNC_HANDLERS: dict[str, Callable[[HandlerContext, list[bytes]], Awaitable[byte
 }
 ENGINE_COMMANDS = frozenset({*search.HANDLERS, *arrays.HANDLERS, *sql.HANDLERS, *graphs.HANDLERS})
 # Administrative commands are not timed: the slow log must not get their passwords.
-TIMED_COMMANDS = ENGINE_COMMANDS | {*keyspace.HANDLERS, *series.HANDLERS}
+TIMED_COMMANDS = ENGINE_COMMANDS | {*keyspace.HANDLERS, *flush.HANDLERS, *series.HANDLERS}
 
 
 @dataclass(kw_only=True)

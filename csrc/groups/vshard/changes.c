@@ -4,6 +4,7 @@
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
 #include "clients/databases.h"
+#include "commands/cmd_node.h"
 #include "commands/series/rules.h"
 #include "groups/engines/feed.h"
 #include "groups/rows/watch.h"
@@ -37,21 +38,39 @@ void key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key, change how)
         remote_changes_send_key(e, vshard, key);
 }
 
-void vshard_changed(nd_engine *e, uint32_t vshard, change how)
+static void tell_clients_of_vshard(nd_engine *e, uint32_t vshard, change how)
 {
-    feed_on_vshard_change(e, vshard);
-    vector_sets_vshard_changed(e, vshard, how != CHANGE_FLUSHED);
     e->all_indexed[vshard] = false;
-    if (how == CHANGE_FLUSHED)
-        watch_on_vshard_flush(e->watched, vshard);
-    else
-        watch_invalidate_vshard(e->watched, vshard);
     blocking_on_all_keys_changed(e);
     remote_changes_mark_vshard(e, vshard, how == CHANGE_FLUSHED);
     if (how == CHANGE_FLUSHED)
         tracking_on_flushdb(e);
     else
         tracking_on_missed_changes(e);
+}
+
+void vshard_changed(nd_engine *e, uint32_t vshard, change how)
+{
+    feed_on_vshard_change(e, vshard);
+    vector_sets_vshard_changed(e, vshard, how != CHANGE_FLUSHED);
+    if (how == CHANGE_FLUSHED)
+        watch_on_vshard_flush(e->watched, vshard);
+    else
+        watch_invalidate_vshard(e->watched, vshard);
+    tell_clients_of_vshard(e, vshard, how);
+}
+
+/* Reports a step of a flush. Clients see a flush, but the tables that stay in the vShard are neither loaded again, nor
+ * do their transactions conflict. */
+static void report_flushed_keys(nd_engine *e, uint32_t vshard, const nd_arg *keys, uint32_t n)
+{
+    for (uint32_t i = 0; i < n; i++) {
+        feed_on_key_change(e, vshard, &keys[i]);
+        vector_sets_key_changed(e, vshard, &keys[i]);
+        if (e->watched->prefix_lengths)
+            watch_prefixes_changed(e->watched, vshard, &keys[i]);
+    }
+    tell_clients_of_vshard(e, vshard, CHANGE_FLUSHED);
 }
 
 /* Returns the hash of a key's row, or 0 if there is none. For a large collection, the hash covers the element count but
@@ -109,7 +128,9 @@ void changes_report_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
     uint64_t rows[CHANGES_KEYS] = {0};
     const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at);
     change how = row == e->expire_row ? CHANGE_EXPIRED : CHANGE_WRITTEN;
-    if ((!nd_cmdrow_has_keys(inner) || inner == e->empty_row) && nd_store_count(e->store, vshard) < before->count)
+    if (inner->fn == cmd_nd_dropkeys)
+        report_flushed_keys(e, vshard, argv + 1, argc - 1);
+    else if ((!nd_cmdrow_has_keys(inner) || inner == e->empty_row) && nd_store_count(e->store, vshard) < before->count)
         vshard_changed(e, vshard, CHANGE_FLUSHED);
     if (before->n)
         hashes_of_rows(e, inner, vshard, argv + at, argc - at, now_ms, rows);

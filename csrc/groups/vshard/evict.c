@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/database.h"
+#include "clients/access.h"
 #include "clients/backpressure.h"
 #include "clients/owned_keys.h"
 #include "commands/cmd_node.h"
@@ -13,6 +14,7 @@
 #include "groups/queues/parking.h"
 #include "groups/rows/access_history.h"
 #include "store/rowhash.h"
+#include "store/table_usage.h"
 
 #define SAMPLE 64           /* keys per sample; a quarter of them are evicted */
 #define SAMPLE_RUN 4        /* neighbouring keys that a sample takes together */
@@ -109,6 +111,17 @@ void nd_engine_set_eviction(nd_engine *e, uint32_t policy, uint64_t bytes_max)
     x->bytes_max = bytes_max;
     if (uses)
         grow_access_history(e);
+}
+
+/* Whether tables are outside the limit. They cannot be evicted, so as they grew, all other keys would have to go. */
+static bool exempts_tables(const nd_engine *e)
+{
+    return e->access->owned_tables && e->evictor->policy != ND_EVICT_NONE;
+}
+
+static nd_table_usage exempt_usage(const nd_engine *e, uint32_t vshard)
+{
+    return exempts_tables(e) ? nd_store_table_usage(e->store, vshard) : (nd_table_usage){0};
 }
 
 /* ---- choosing ---- */
@@ -331,7 +344,7 @@ static void run_eviction_pass(nd_engine *e)
     evictor *x = e->evictor;
     pass p = {0};
     for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++) {
-        const uint64_t count = nd_store_count(e->store, v);
+        const uint64_t count = nd_store_count(e->store, v) - exempt_usage(e, v).keys;
         if (count && may_propose_deletes(e, v))
             p.keys += p.counts[v - e->vshard_first] = count;
     }
@@ -376,9 +389,9 @@ void nd_engine_evict_set_counted_vshards(nd_engine *e, uint32_t first, uint32_t 
 uint64_t nd_engine_evict_counted_bytes(nd_engine *e)
 {
     const evictor *x = e->evictor;
-    uint64_t all = nd_store_data_bytes(e->store), uncounted = 0;
+    uint64_t all = nd_store_data_bytes(e->store), uncounted = exempts_tables(e) ? nd_store_table_bytes(e->store) : 0;
     for (uint32_t i = 0; i < x->uncounted_n; i++)
-        uncounted += nd_store_vshard_bytes(e->store, x->uncounted[i]);
+        uncounted += nd_store_vshard_bytes(e->store, x->uncounted[i]) - exempt_usage(e, x->uncounted[i]).bytes;
     return all > uncounted ? all - uncounted : 0;
 }
 

@@ -126,6 +126,7 @@ class SqlService:
         self._peers = peers
         self.has_port = bool(host.boot.ports.sql)
         self._turns = itertools.count()
+        self.protected_names: list[str] = []  # the names in the keys that only SQL may write or delete
         host.engine.protect_tables(None)
         self.sidecar = Sidecar[Table](host, feed, TABLES, self._handle_request, OpenTables)
         self._change_counter = ChangeCounter()
@@ -166,7 +167,8 @@ class SqlService:
         self.declared, self.claims = catalog.tables, catalog.claims
         committed = (claim.committed for claim in catalog.claims.values())
         owned = [table.name for table in (*catalog.tables, *committed) if table and table.is_owned]
-        self._host.engine.protect_tables(owned + [UNDO_LOGS] * bool(owned or catalog.claims))
+        self.protected_names = owned + [UNDO_LOGS] * bool(owned or catalog.claims)
+        self._host.engine.protect_tables(self.protected_names)
         self._tables = [table for table in catalog.tables if table.is_kept_in_memory]
         self._idle.keep_only([table.number for table in self._tables], self._host.loop.time())
         # Redis commands can write a table over a prefix so fast that a tick's changes would delay queries.

@@ -1,4 +1,4 @@
-"""Commands over all keys, or all keys of a slot: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHALL and others.
+"""Commands over all keys, or all keys of a slot: DBSIZE, KEYS, SCAN, RANDOMKEY and others.
 
 On the shared port they cover the database; on a worker's port, the groups that this worker leads. Each is made of one
 internal command per group, which the group's leader runs in order with its other reads and writes, here or on another
@@ -9,13 +9,11 @@ import asyncio
 import random
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, TypeVar
 
-from nodedb_node.errors import Kind
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import SLOTS, vshard_of_slot
 from workers import resp
-from workers.engines.registry import EngineCatalog
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 
@@ -23,7 +21,6 @@ T = TypeVar("T")
 KEYS_STEP = b"1024"
 DATABASES = 16
 DIGITS_MAX = 20  # enough for any 64-bit number; int() raises for thousands of digits
-FLUSHED_TOGETHER = 16  # vShards in which FLUSHDB deletes keys at the same time
 TOO_MANY = "ERR these keys exceed output_bytes_max: ask for fewer at a time, as with SCAN"
 CURSOR_VSHARD_MASK = VSHARDS - 1
 CURSORS = 1 << 53  # the exclusive upper bound of SCAN cursors: csrc/commands/cmd_node.c
@@ -64,10 +61,10 @@ async def call_leaders(
                 raise
         return await call_leaders(ctx, [range(group.start, int(end)), range(int(end), group.stop)], command)
 
-    return [row for rows in await _gather_or_raise(map(ask, groups)) for row in rows]
+    return [row for rows in await gather_or_raise(map(ask, groups)) for row in rows]
 
 
-async def _gather_or_raise(requests: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_or_raise(requests: Iterable[Awaitable[T]]) -> list[T]:
     found = await asyncio.gather(*requests, return_exceptions=True)
     for reply in found:
         if isinstance(reply, BaseException):
@@ -132,59 +129,6 @@ async def _any_visible_key(ctx: HandlerContext) -> bytes:
             if piece.number:
                 return piece.encoded
     return resp.encode(None, ctx.resp)
-
-
-def _groups_to_flush(ctx: HandlerContext, argv: list[bytes]) -> Sequence[range] | bytes:
-    """Returns the groups that FLUSHALL or FLUSHDB covers, or an error reply."""
-    if len(argv) > 2 or (len(argv) == 2 and argv[1].lower() not in (b"sync", b"async")):
-        return resp.error(Kind.SYNTAX.value)
-    return ctx.covered_groups() or resp.error(Kind.READONLY.value)
-
-
-async def flushall(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    groups = _groups_to_flush(ctx, argv)
-    if isinstance(groups, bytes):
-        return groups
-    await call_each_group(ctx, groups, [b"nd.flush"])
-    await _drop_search_indexes(ctx)
-    return resp.OK
-
-
-async def _drop_search_indexes(ctx: HandlerContext) -> None:
-    """Drops the search indexes after database 0 has been flushed."""
-    if not ctx.shared_port:
-        return
-    await ctx.indexes.wait_until_loaded()
-    if ctx.search.schemas.indexes:
-        await ctx.indexes.change(EngineCatalog.after_flush)
-
-
-async def flushdb(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    """Empties at once the vShards that hold only this database's keys, and deletes from the others in batches."""
-    groups = _groups_to_flush(ctx, argv)
-    if isinstance(groups, bytes):
-        return groups
-    database = b"%d" % ctx.db
-    await call_each_group(ctx, groups, [b"nd.flushdb", database])
-    shared = list[int]()
-    for left in await call_each_group(ctx, groups, [b"nd.dbrows", database]):
-        assert isinstance(left, list)
-        shared += cast(list[int], left[::2])
-    for at in range(0, len(shared), FLUSHED_TOGETHER):
-        await _gather_or_raise(_drop_database(ctx, vshard, database) for vshard in shared[at : at + FLUSHED_TOGETHER])
-    if ctx.db == 0:
-        await _drop_search_indexes(ctx)
-    return resp.OK
-
-
-async def _drop_database(ctx: HandlerContext, vshard: int, database: bytes) -> None:
-    """Deletes a database's keys from a vShard that holds others too. Only the leader searches for them, in steps."""
-    cursor = b"0"
-    while cursor:
-        found = await call_leader(ctx, vshard, [b"nd.dbkeys", b"%d" % vshard, database, cursor])
-        cursor, *names = cast(list[bytes], resp.decode(found))
-        if names:
-            await call_leader(ctx, vshard, [b"nd.dropkeys", *names])
 
 
 def _parse_scan_count(argv: list[bytes]) -> int:
@@ -335,8 +279,6 @@ async def getkeysinslot(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 HANDLERS: dict[str, AsyncHandler] = {
     "dbsize": dbsize,
     "randomkey": randomkey,
-    "flushall": flushall,
-    "flushdb": flushdb,
     "scan": scan,
     "keys": keys,
     "cluster|countkeysinslot": countkeysinslot,

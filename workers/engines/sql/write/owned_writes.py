@@ -526,7 +526,7 @@ class OwnedTableWriter:
         async def changes(reader: CachingRowReader, part: range) -> list[RowChange]:
             first, *values = found[part.start : part.stop].columns
             old = await reader.existing_rows(keys := first.to_pylist())
-            if len(old) < len(keys):  # FLUSHALL ignores locks
+            if len(old) < len(keys):  # nodes of 0.10.0 flush rows in spite of locks
                 raise StaleRead
             return await self._apply_assignments(update, old, [*map(storing.column_values_as_text, values)])
 
