@@ -80,7 +80,7 @@ def _export_query(query: str, out: str, to_node: Callable[[], Connection], raw: 
         raise StartError(ExitCode.UNAVAILABLE, f"nothing was exported: {error.strerror or error}") from error
     except OSError as error:
         raise StartError(ExitCode.CANT_CREATE, f"{out}: cannot be written: {error.strerror or error}") from error
-    note = f"; {guarded} cells have an apostrophe before text that looks like a formula (see --raw)" if guarded else ""
+    note = f"; {guarded} cells that look like formulas have an apostrophe (see --raw)" if guarded else ""
     click.echo(f"{pluralize(result.count, 'row')} in {out}{note}", err=True)
 
 
