@@ -142,6 +142,13 @@ def test_a_pause_ends_by_itself(node: Node) -> None:
         assert time.monotonic() - began > 0.25, "never early; tests/c/test_timeouts.c checks the exact time"
 
 
+@pytest.mark.parametrize("mode", [b"OFF", b"SKIP"])
+def test_reset_turns_replies_on_again(node: Node, mode: bytes) -> None:
+    with RawConnection(node.port) as client:
+        client.socket.sendall(b"CLIENT REPLY %b\r\nRESET\r\nECHO heard\r\nQUIT\r\n" % mode)
+        assert client.socket.makefile("rb").read().endswith(b"+RESET\r\n" * (mode == b"OFF") + b"$5\r\nheard\r\n+OK\r\n")
+
+
 def test_replies_that_are_not_wanted(node: Node) -> None:
     """Of commands that C answers, that another worker does, that Python answers, and of errors."""
     keys = [key_of(node, worker) for worker in (0, 1)]

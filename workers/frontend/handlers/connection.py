@@ -15,6 +15,7 @@ BAD_NAME = "ERR Client names cannot contain spaces, newlines or special characte
 
 def reset(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     ctx.set_resp(2)
+    ctx.set_reply_mode(0)
     ctx.set_readonly(False)
     ctx.select(0)
     ctx.reset_authentication()
