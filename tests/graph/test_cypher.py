@@ -10,6 +10,7 @@ import re
 import pytest
 
 from tests.graph.session import Session
+from tests.seeds import run_seed
 from workers.engines.graph.cypher import values
 from workers.engines.graph.cypher.lexer import Cursor
 from workers.engines.graph.cypher.parameters import split_parameters
@@ -230,6 +231,27 @@ def test_a_set_adds_up_over_several_variables_for_one_node():
     graph = Session("CREATE ({n: 0})-[:R]->({n: 0})-[:R]->({n: 0})")
     graph("MATCH (a)-->(b) SET a.n = a.n + 1, b.n = b.n + 1")
     assert graph.column("MATCH (s) RETURN s.n") == [1, 2, 1]
+
+
+@pytest.mark.parametrize(
+    "assignments",
+    [
+        "a.coins = a.coins - t[2], b.coins = b.coins + t[2]",
+        "a.coins = a.coins - t[2], a.x = a.y, b.coins = b['coins'] + t[2], a.y = a.x",
+        "a += {coins: a.coins - t[2]}, b += {coins: b.coins + t[2]}",
+    ],
+)
+def test_a_set_keeps_both_assignments_if_two_variables_are_one_node(assignments):
+    rng, coins = random.Random(run_seed()), [500] * 3
+    transfers = [[1, 1, 70], *([rng.randrange(3), rng.randrange(3), rng.randrange(99)] for _ in range(29))]
+    graph = Session("UNWIND range(0, 2) AS id CREATE (:Purse {id: id, coins: 500, x: 1, y: 2})")
+    match = "UNWIND $transfers AS t MATCH (a:Purse {id: t[0]}), (b:Purse {id: t[1]})"
+    for batch in transfers[:1], transfers[1:]:
+        graph(f"{match} SET {assignments}", transfers=batch)
+        for source, target, amount in batch:
+            coins[source] -= amount
+            coins[target] += amount
+        assert graph("MATCH (p:Purse) RETURN p.coins, p.x + p.y ORDER BY p.id") == [(count, 3) for count in coins]
 
 
 def test_delete_takes_the_edges_of_a_node_along():

@@ -2,11 +2,13 @@
 
 Their values are those from before the clause, so two properties can be swapped and the order of rows does not matter.
 The exception is what an assignment reads from its own target: there it sees the earlier rows, so that
-`SET n.total = n.total + x` adds up.
+`SET n.total = n.total + x` adds up. It also sees what its row has assigned to that target through another variable,
+so that `SET a.coins = a.coins - 5, b.coins = b.coins + 5` changes nothing if both are one node.
 """
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple, cast
 
@@ -28,6 +30,8 @@ class _Assignment(NamedTuple):
     apply: Callable[[Context, Value, Value], None]  # Takes the target and the value.
     reads_target: bool = False
     is_local: bool = False  # The value reads only the target's properties, so it need not be computed in advance.
+    # The earlier assignments that may change what this one reads from its target, through another expression.
+    aliases: tuple[int, ...] = ()
 
 
 class _GraphBeforeClause:
@@ -82,13 +86,33 @@ def prefetch_assigned_entities(context: Context, rows: Batch, names: Iterable[st
         context.graph.prepare_writes(entities - context.deleted)
 
 
+def _subject_of(tree: syntax.Assignment) -> syntax.Expression:
+    return tree.target.subject if isinstance(tree, SetProperty) else tree.subject
+
+
+def _aliases(tree: syntax.Assignment, earlier: Sequence[syntax.Assignment]) -> tuple[int, ...]:
+    """The positions of the earlier assignments on which this one depends if they turn out to have its target."""
+    subject = _subject_of(tree)
+    if isinstance(tree, SetLabels) or syntax.free_variables(tree.value).isdisjoint(syntax.free_variables(subject)):
+        return ()
+    keys = properties_read(tree.value, subject.name) if isinstance(subject, Variable) else None
+    return tuple(
+        at
+        for at, other in enumerate(earlier)
+        if _subject_of(other) != subject
+        and (keys is None or not isinstance(other, SetProperty) or other.target.key in keys)
+    )
+
+
 class Assignments:
     """The assignments of one clause."""
 
     def __init__(self, compiler: Compiler, trees: Sequence[syntax.Assignment], scope: Scope) -> None:
         self._compiler, self._scope = compiler, scope
         self._names = {name for tree in trees for name in syntax.free_variables(tree) if name in scope}
-        self._assignments = [self._plan_assignment(tree) for tree in trees]
+        self._assignments = [
+            self._plan_assignment(tree)._replace(aliases=_aliases(tree, trees[:at])) for at, tree in enumerate(trees)
+        ]
 
     def _plan_assignment(self, tree: syntax.Assignment) -> _Assignment:
         if isinstance(tree, SetLabels):
@@ -99,7 +123,7 @@ class Assignments:
 
             target = self._compiler.evaluator(tree.subject, self._scope, (Node,))
             return _Assignment(target, evaluators.constant_evaluator(None), set_labels)
-        subject = tree.target.subject if isinstance(tree, SetProperty) else tree.subject
+        subject = _subject_of(tree)
         target = self._compiler.evaluator(subject, self._scope, ENTITY)
         read = syntax.free_variables(tree.value)
         is_local = (
@@ -132,7 +156,11 @@ class Assignments:
         holding, seen = RowBudget(context), set[Value]()
         batches = [(batch, self._evaluate_batch(context, batch, holding, seen)) for batch in batched(context, rows)]
         needs_formers = any(
-            not one.is_local and len(found) + targets.count(None) < len(targets)
+            not one.is_local
+            and (
+                len(found) + targets.count(None) < len(targets)
+                or any(any(map(operator.eq, targets, columns[alias][0])) for alias in one.aliases)
+            )
             for _, columns in batches
             for one, (targets, found) in zip(self._assignments, columns, strict=True)
         )
@@ -142,14 +170,16 @@ class Assignments:
             for at, row in enumerate(batch):
                 context.host.check_deadline()
                 changes = [
-                    (one.apply, entity, found[at] if at in found else before.evaluate(one.value, context, row, entity))
+                    (one, entity, found[at] if at in found else before.evaluate(one.value, context, row, entity))
                     for one, (targets, found) in zip(self._assignments, columns, strict=True)
                     if (entity := targets[at]) is not None
                 ]
-                for apply, entity, value in changes:
+                for assignment, entity, value in changes:
+                    if assignment.aliases and any(columns[alias][0][at] == entity for alias in assignment.aliases):
+                        value = before.evaluate(assignment.value, context, row, entity)
                     if needs_formers:
                         before.save_original_values(entity)
-                    apply(context, entity, value)
+                    assignment.apply(context, entity, value)
 
     def _evaluate_batch(
         self, context: Context, batch: Batch, holding: RowBudget, seen: set[Value]
