@@ -146,7 +146,8 @@ def test_a_pause_ends_by_itself(node: Node) -> None:
 def test_reset_turns_replies_on_again(node: Node, mode: bytes) -> None:
     with RawConnection(node.port) as client:
         client.socket.sendall(b"CLIENT REPLY %b\r\nRESET\r\nECHO heard\r\nQUIT\r\n" % mode)
-        assert client.socket.makefile("rb").read().endswith(b"+RESET\r\n" * (mode == b"OFF") + b"$5\r\nheard\r\n+OK\r\n")
+        replies = client.socket.makefile("rb").read()
+    assert replies.endswith(b"+RESET\r\n" * (mode == b"OFF") + b"$5\r\nheard\r\n+OK\r\n")
 
 
 def test_replies_that_are_not_wanted(node: Node) -> None:
