@@ -7,7 +7,6 @@
 #include <math.h>
 
 #include "commands/zset.h"
-#include "search/text_legacy.h"
 
 #define TEXT_BYTES_MAX 4096
 #define DEFAULT_MAX 5       /* default for MAX */
@@ -19,6 +18,35 @@ typedef struct suggestion {
     double score;
     uint32_t head; /* length of the lower-case text */
 } suggestion;
+
+/* Lowercases a two-byte character, which covers most scripts that have case. */
+static uint32_t lowercase_letter(uint32_t c)
+{
+    if ((c >= 0xC0 && c <= 0xDE && c != 0xD7) || (c >= 0x391 && c <= 0x3A9) || (c >= 0x410 && c <= 0x42F))
+        return c + 32;
+    if (c >= 0x400 && c <= 0x40F)
+        return c + 80;
+    const bool odd = (c >= 0x139 && c <= 0x148) || (c >= 0x179 && c <= 0x17E);
+    if (odd)
+        return c + (c & 1);
+    const bool even =
+        (c >= 0x100 && c <= 0x137 && c != 0x130) || (c >= 0x14A && c <= 0x177) || (c >= 0x460 && c <= 0x481);
+    return even ? c | 1 : c;
+}
+
+/* Lowercases in place. Suggestions are stored with this folding, so it must never change. */
+static void fold_case(uint8_t *p, uint32_t len)
+{
+    for (uint32_t i = 0; i < len; i++) {
+        if ((uint8_t)(p[i] - 'A') < 26) {
+            p[i] |= 32;
+        } else if (p[i] >= 0xC3 && p[i] <= 0xDF && i + 1 < len && (p[i + 1] & 0xC0) == 0x80) {
+            const uint32_t c = lowercase_letter((uint32_t)(p[i] & 31) << 6 | (p[i + 1] & 63));
+            p[i] = (uint8_t)(0xC0 | c >> 6);
+            p[++i] = (uint8_t)(0x80 | (c & 63));
+        }
+    }
+}
 
 static bool decode_suggestion(const nd_elem *e, suggestion *s)
 {
@@ -45,7 +73,7 @@ static uint8_t *alloc_member_prefix(nd_cmd *c, const nd_arg *text, uint32_t more
     uint8_t *p = malloc(*len + SCORE_BYTES + (size_t)more);
     ND_ASSERT(p);
     memcpy(p, text->ptr, text->len);
-    legacy_fold(p, text->len);
+    fold_case(p, text->len);
     p[text->len] = 0;
     memcpy(p + text->len + 1, text->ptr, text->len);
     p[2 * text->len + 1] = 0;
@@ -277,7 +305,7 @@ static void parse_query(nd_cmd *c, suggest_query *w)
         return;
     }
     memcpy(w->text, text->ptr, text->len);
-    legacy_fold(w->text, text->len);
+    fold_case(w->text, text->len);
     w->len = text->len;
     w->letters = count_characters(w->text, w->len);
     w->max = DEFAULT_MAX;

@@ -22,10 +22,10 @@
 #define ND_NODE_KEYS 10    /* documents with the keys in text: {u32 length, bytes} */
 #define ND_NODE_MISSING 11 /* documents without the field */
 /* Documents with any term that the pattern in text matches. low: an ND_EXPAND_* kind; high: the bytes of its head, as nd_index_expand_pattern
- * takes them. Each such document scores `weight`. Versions below apply level 8 do not know it. */
+ * takes them. Each such document scores `weight`. */
 #define ND_NODE_PATTERN 12
 /* One word with `weight`, whose forms are its TERM children. Its frequency in a document is the sum of theirs, each
- * times the child's weight. Versions below apply level 13 do not know it. */
+ * times the child's weight. */
 #define ND_NODE_FORMS 13
 
 typedef struct nd_node {

@@ -6,7 +6,6 @@
 #include <string.h>
 #include <utf8proc.h>
 
-#include "search/text_legacy.h"
 
 #define NUMBER_CHARS 64
 
@@ -66,12 +65,9 @@ uint32_t nd_text_fold(const uint8_t *p, uint32_t len, uint32_t rules, uint8_t *o
 {
     uint32_t n = 0;
     int32_t code;
-    if (rules & (ND_TEXT_EXACT | ND_TEXT_LEGACY)) {
-        n = rules & ND_TEXT_LEGACY && len > LEGACY_BYTES_MAX ? LEGACY_BYTES_MAX : len;
-        memcpy(out, p, n);
-        if (!(rules & ND_TEXT_EXACT))
-            legacy_fold(out, n);
-        return n;
+    if (rules & ND_TEXT_EXACT) {
+        memcpy(out, p, len);
+        return len;
     }
     for (uint32_t i = 0; i < len; n += put_folded(code, out + n))
         i += text_decode_character(p + i, len - i, &code);
@@ -80,8 +76,6 @@ uint32_t nd_text_fold(const uint8_t *p, uint32_t len, uint32_t rules, uint8_t *o
 
 uint32_t nd_text_next_word(const uint8_t *p, uint32_t len, uint32_t rules, nd_span *span, uint8_t *out)
 {
-    if (rules & ND_TEXT_LEGACY)
-        return legacy_next_word(p, len, rules & ND_TEXT_IDEOGRAPHS, span, out);
     uint32_t i = span->end, n = 0;
     while (i < len) {
         int32_t code;

@@ -10,7 +10,6 @@
 /* Tokenizer flags. They share their bits with the flags of a field (index.h). */
 #define ND_TEXT_EXACT 2      /* nd_text_fold keeps the case */
 #define ND_TEXT_IDEOGRAPHS 8 /* each Chinese, Japanese or Korean character is a word */
-#define ND_TEXT_LEGACY 16    /* the rules of text_legacy.h */
 #define ND_TEXT_GROWTH 2     /* an output buffer needs this many bytes for each byte of input */
 
 typedef struct nd_span {

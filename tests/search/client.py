@@ -40,12 +40,11 @@ class Client:
         declaration: str,
         processes: int = 3,
         lexicon: Lexicon | None = None,
-        legacy: bool = False,
         level: int = levels.OWN,
     ) -> None:
         """`declaration` has the arguments of FT.CREATE after the index's name."""
         self.schema: Schema = msgspec.structs.replace(
-            parse_create([b"", b"idx", *declaration.encode().split()]), number=1, legacy=legacy
+            parse_create([b"", b"idx", *declaration.encode().split()]), number=1
         )
         self.level = level
         self.questions, self.answers = list[Any](), list[Any]()  # the first process's requests, and the replies to them

@@ -7,10 +7,9 @@ import statistics
 
 import pytest
 
-from nodedb_node.membership import levels
 from tests.search.client import Client
 from tests.seeds import run_seed
-from workers.engines.search.wire import Aggregate, FetchDocuments, ListMatches, PartialAggregate
+from workers.engines.search.wire import Aggregate, FetchDocuments, PartialAggregate
 
 IDS = [*(str(1234567890123456700 + n) for n in range(6)), "007", "7", "1.10", "1.1", "12e3", "12000", "é", "\udcff"]
 TIMES = [1760000000 + n / 1000 for n in range(12)] + [1760000000.123456, -0.5, 0.0]
@@ -143,20 +142,11 @@ def assert_same(found, wanted, is_computed):
         assert found == wanted.encode(errors="surrogateescape")
 
 
-@pytest.mark.parametrize(
-    ("count", "processes", "level", "queries"),
-    [
-        (60, 1, levels.OWN, 100),
-        (60, 3, levels.OWN, 200),
-        (60, 3, 9, 100),
-        (2, 3, levels.OWN, 40),
-        (1200, 2, levels.OWN, 15),
-    ],
-)
-def test_aggregations_agree_with_the_model(count, processes, level, queries):
+@pytest.mark.parametrize(("count", "processes", "queries"), [(60, 1, 100), (60, 3, 200), (2, 3, 40), (1200, 2, 15)])
+def test_aggregations_agree_with_the_model(count, processes, queries):
     rng = random.Random(run_seed())
     all_rows = [*documents(rng, count)]
-    client = filled(all_rows, processes=processes, level=level)
+    client = filled(all_rows, processes=processes)
     for _ in range(queries):
         words, rows = ["LOAD", "6", "@key", "@id", "@tags", "@at", "@n", "@note"], all_rows
         for more, model in pipeline(rng):
@@ -171,7 +161,7 @@ def test_aggregations_agree_with_the_model(count, processes, level, queries):
             for name, value in found.items():
                 assert_same(value, row[name], name in ("made", "r0", "r1"))
     asked = {type(question) for question in client.questions} - {FetchDocuments}
-    assert asked == (set() if processes == 1 else {ListMatches if level < levels.SEARCH_COLUMNS else Aggregate})
+    assert asked == (set() if processes == 1 else {Aggregate})
 
 
 def test_only_results_travel_and_only_their_documents_are_read():

@@ -156,10 +156,9 @@ def test_a_later_limit_lifts_the_default_of_sortby() -> None:
     assert [fields(row)["id"] for row in client.ask("ft.aggregate", "*", *steps.split())[1:]] == [*map(str, range(25))]
 
 
-@pytest.mark.parametrize("legacy", [False, True])
 @pytest.mark.parametrize("count", [300, 1200])
-def test_a_pattern_finds_all_of_its_terms(count: int, legacy: bool) -> None:
-    client = Client("SCHEMA t TEXT other TEXT tag TAG", legacy=legacy)
+def test_a_pattern_finds_all_of_its_terms(count: int) -> None:
+    client = Client("SCHEMA t TEXT other TEXT tag TAG")
     for n in range(count):
         client.put(str(n), t=f"ab{n:04}", tag=f"ab{n:04}")
     client.put("else", other="ab9999")

@@ -5,15 +5,12 @@ import random
 
 import pytest
 
-from nodedb_node._native import lib
-from nodedb_node.membership import levels
 from tests.search.client import Client
 from tests.search.test_index import Group, find
 from tests.seeds import run_seed
 from workers.engines.search.lexicon import Lexicon
 from workers.engines.search.plan import OTHER_FORM
 from workers.engines.search.scorers import BY_WORDS
-from workers.engines.search.wire import FindHits
 
 TEXTS = {
     "about": "server server host host",
@@ -24,8 +21,8 @@ TEXTS = {
 }
 
 
-def filled(processes: int = 3, level: int = levels.OWN) -> Client:
-    client = Client("SCHEMA body TEXT", processes, Lexicon(synonyms={"idx": {"a": ["host", "machine"]}}), level=level)
+def filled(processes: int = 3) -> Client:
+    client = Client("SCHEMA body TEXT", processes, Lexicon(synonyms={"idx": {"a": ["host", "machine"]}}))
     for key, text in TEXTS.items():
         client.put(key, body=text)
     return client
@@ -43,13 +40,6 @@ def test_rare_forms_do_not_come_first(query: str, best: str) -> None:
     for scorer in BY_WORDS:
         search = "ft.search", query, "WITHSCORES", "SCORER", scorer, "LIMIT", "0", "99"
         assert one.ask(*search) == three.ask(*search)
-
-
-def test_older_nodes_get_conditions_that_they_know() -> None:
-    client = filled(level=levels.WORD_FORMS - 1)
-    assert client.keys("%server%")[0] == "about"
-    asked = {one.op for question in client.questions if isinstance(question, FindHits) for one in question.conditions}
-    assert lib.ND_NODE_OR in asked and lib.ND_NODE_FORMS not in asked
 
 
 def test_scores_are_bm25_of_the_summed_frequencies() -> None:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from nodedb_node._native import lib
 from nodedb_node.native.index import normalize_term, tokenize
 from tests.search.client import Client
 
@@ -75,11 +74,3 @@ def test_phrases_are_found_at_the_end_of_a_long_text() -> None:
         client.put("1", t="red fox " + "filler " * 70_000 + "fox den far away red")
     assert client.keys('"fox den"') == client.keys('"red fox"') == ["1"]
     assert client.keys("den red", "SLOP", "0") == []
-
-
-def test_the_rules_of_older_nodes_stay_as_they_were() -> None:
-    words = tokenize(f"Ștefan\u2019S É {'x' * 300}".encode(), lib.ND_TEXT_LEGACY)
-    assert [word.folded.decode() for word in words] == ["Ștefan\u2019s", "é", "x" * 250]
-    client = Client("SCHEMA t TEXT", legacy=True)
-    client.put("1", t="Ștefan\u2019s")
-    assert client.keys("Ștefan\u2019s") == ["1"]

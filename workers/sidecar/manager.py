@@ -37,7 +37,6 @@ from workers.sidecar.spawn import SpawnedProcess, spawn
 
 ROWS = 256  # rows sent per batch, which takes under a millisecond
 BURST_ROWS = 8192  # so many unsent changes slow no writer down while the stream has room
-OLD_DECLARATIONS_MAX = 50  # while the cluster may have nodes below levels.SEARCH_RULES
 MOVED_S = 0.05  # delay before the leaders are looked up again
 MOVED = "TRYAGAIN some keys have moved to another leader: try again in a moment"
 AGAIN_S = 0.5  # delay before a dead sidecar is restarted
@@ -152,11 +151,6 @@ class Sidecar(Generic[D]):
         """The apply level that all nodes understand."""
         cluster = self._host.boot.cluster
         return levels.OWN if cluster is None else cluster.level_in_use
-
-    @property
-    def declarations_max(self) -> int:
-        """How many indexes, or tables, every node of the cluster can follow."""
-        return PLACES if self.cluster_apply_level >= levels.SEARCH_RULES else OLD_DECLARATIONS_MAX
 
     @property
     def state(self) -> EngineState:
@@ -359,14 +353,6 @@ class Sidecar(Generic[D]):
         self._opened = True
         self._up.set()
         self.send_changes()
-
-    def restart(self) -> None:
-        """Replaces the process by a new one. The next `set_declarations` starts from nothing."""
-        for place in self._places.values():
-            self._feed.open(place, b"")
-        self._places.clear()
-        if self._link is not None and self._opened:  # otherwise the process has no state yet
-            self._link.close()
 
     def _on_process_exit(self, link: Link, pid: int) -> None:
         """Reaps the process after its stream has closed."""

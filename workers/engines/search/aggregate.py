@@ -40,7 +40,7 @@ from workers.engines.search.request import field_path
 from workers.engines.search.schema import Schema, SchemaError, to_bytes, to_str
 from workers.engines.search.steps import INTERNAL, Apply, Group, Limit, Step
 from workers.engines.search.table import Column, Table, column_from_index, column_from_values, concat_tables, from_wire
-from workers.engines.search.wire import NOT_HELD, ROWS_MAX, Aggregate, MatchList
+from workers.engines.search.wire import NOT_HELD, ROWS_MAX, Aggregate
 
 KEY = INTERNAL + "key"  # the column of the documents' keys
 FINGERPRINT = INTERNAL + "fingerprint"
@@ -70,14 +70,6 @@ Rematch = Callable[[ChangedDocuments], Awaitable[Matches]]  # returns a query fo
 class AggregationContext(QueryContext, Protocol):
     """An aggregation's access to the index processes, the documents and the thread pool."""
 
-    @property
-    def supports_columnar(self) -> bool:
-        """Whether all index processes support the Aggregate request."""
-
-    @property
-    def supports_recheck(self) -> bool:
-        """Whether all nodes know fingerprints."""
-
     async def gather_partials(self, schema: Schema, question: Aggregate) -> list[PartialResult]:
         """Returns the partial results of all index processes."""
 
@@ -88,26 +80,16 @@ class AggregationContext(QueryContext, Protocol):
 # ---- in each process ----
 
 
-def partial_aggregation(
-    schema: Schema, question: Aggregate, matches: MatchedColumns | MatchList, check: Check
-) -> PartialResult:
-    """Runs the local steps on one process's matches. For an older process, the coordinator does
-    so."""
-    if isinstance(matches, MatchList):
-        columns = [column_from_values([*map(from_wire, values)]) for values in matches.columns]
-        keys, scores = column_from_values([*map(to_str, matches.keys)]), column_from_values(matches.scores)
-    else:
-        columns, keys, scores = (
-            [*map(column_from_index, matches.columns)],
-            column_from_index(matches.keys),
-            column_from_index(matches.scores),
-        )
+def partial_aggregation(schema: Schema, question: Aggregate, matches: MatchedColumns, check: Check) -> PartialResult:
+    """Runs the local steps on one process's matches."""
+    columns = [*map(column_from_index, matches.columns)]
+    keys, scores = column_from_index(matches.keys), column_from_index(matches.scores)
     wanted = Parser([b"*", *question.argv]).found
     layout = ColumnSources(schema, wanted, question.json_texts)
     named = dict(zip(layout.held, columns, strict=True))
     named |= dict.fromkeys((KEY, *layout.keys), keys) if question.keys else {}
     named |= {SCORE: scores} if wanted.scores else {}
-    if question.fingerprints and isinstance(matches, MatchedColumns):
+    if question.fingerprints:
         named[FINGERPRINT] = column_from_index(matches.fingerprints)
     own, _ = steps.split_shard_and_merge_steps(layout.steps, question.steps)
     return PartialResult(matches.total, steps.run_steps(own, Table(min(matches.total, ROWS_MAX), named), check))
@@ -153,7 +135,7 @@ async def aggregate_matches(
 ) -> list[Row]:
     """Runs the steps on the matching documents."""
     try:
-        return await AggregateExecution(others, schema, wanted, matches, rematch, others.supports_columnar).run()
+        return await AggregateExecution(others, schema, wanted, matches, rematch, json_texts=True).run()
     except resp.ReplyError as error:
         if str(error) != NOT_HELD:
             raise
@@ -227,10 +209,9 @@ class AggregateExecution:
         by = lib.ND_BY_SCORE if wanted.scores else lib.ND_BY_NOTHING
         limits = ResultOptions(by, hits_max=ROWS_MAX, average=totals.average_length, now_ms=source.now_ms())
         how, fields = scorers.BY_WORDS.get(wanted.scorer, 0), [*layout.held.values()]
-        keys, fingerprints = rechecks or bool(layout.keys), rechecks and self._others.supports_recheck
-        conditions = plan.conditions(totals, source.level)
+        keys, conditions = rechecks or bool(layout.keys), plan.conditions(totals)
         return Aggregate(
-            schema.number, conditions, limits, fields, how, keys, wanted.argv, pushed, layout.json_texts, fingerprints
+            schema.number, conditions, limits, fields, how, keys, wanted.argv, pushed, layout.json_texts, rechecks
         )
 
     def _scale_scores(self, table: Table) -> Table:

@@ -254,7 +254,7 @@ class SearchExecution:
         totals = await collect_term_stats(others, schema, plan)
         wanted = build_hit_selection(schema, request, nearest, totals, others.now_ms())
         how = scorers.BY_WORDS.get(request.scorer, 0)
-        question = FindHits(schema.number, plan.conditions(totals, others.level), wanted, beside, scorer=how)
+        question = FindHits(schema.number, plan.conditions(totals), wanted, beside, scorer=how)
         parts = await others.query_all(with_search_effort(question, schema, nearest), TopHits)
         hits = merge_hits(parts, wanted, self._caseless and wanted.by == lib.ND_BY_TEXT)
         others.fingerprints.note(hits)

@@ -30,8 +30,6 @@ from workers.engines.search.wire import (
     GetIndexStats,
     Hit,
     IndexStats,
-    ListMatches,
-    MatchList,
     Pattern,
     Question,
     TermStats,
@@ -326,8 +324,6 @@ class IndexManager:
                 return TermStats(int(stats.documents), int(stats.words), terms, self._now_ms() < held.grows_until_ms)
             case FindHits():
                 return self._find_top_hits(held, question, until_ms)
-            case ListMatches():
-                return self._list_matches(held, question, until_ms)
             case Aggregate():
                 return self._columns_of_matches(held, question, until_ms)
 
@@ -341,7 +337,7 @@ class IndexManager:
             terms = index.expand_pattern(pattern.how, pattern.text, pattern.head, pattern.most)
         return {term: index.document_frequency(term) for term in terms}
 
-    def _run_query(self, held: LoadedIndex, question: FindHits | ListMatches | Aggregate, until_ms: int) -> SearchHits:
+    def _run_query(self, held: LoadedIndex, question: FindHits | Aggregate, until_ms: int) -> SearchHits:
         conditions = held.resolve_shape_conditions(question.conditions)
         reach, processes = (question.reach, question.divided_among) if isinstance(question, FindHits) else (0, 1)
         reach, exact_max = divided_reach(reach, processes), exact_search_limit(processes)
@@ -362,12 +358,6 @@ class IndexManager:
         scores = hits.scores() if question.wanted.by == lib.ND_BY_SCORE else b""
         fingerprints = hits.fingerprints() if question.fingerprints else b""
         return MatchedColumns(hits.total, columns, hits.keys() if question.keys else b"", scores, fingerprints)
-
-    def _list_matches(self, held: LoadedIndex, question: ListMatches, until_ms: int) -> MatchList:
-        index, found = held.index, self._run_query(held, question, until_ms)
-        hits = found.to_list()
-        columns = [[stored_field_value(index, hit.document, field) for hit in hits] for field in question.fields]
-        return MatchList(found.total, [index.key(hit.document) for hit in hits], [hit.score for hit in hits], columns)
 
     def _find_top_hits(self, held: LoadedIndex, question: FindHits, until_ms: int) -> TopHits:
         index, hits = held.index, self._run_query(held, question, until_ms)

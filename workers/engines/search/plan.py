@@ -14,8 +14,6 @@ from dataclasses import replace
 from functools import lru_cache
 
 from nodedb_node._native import lib
-from nodedb_node.errors import Kind
-from nodedb_node.membership import levels
 from nodedb_node.native.index import TAG_MARK, QueryCondition, normalize_term, normalize_vector, to_float32, tokenize
 from workers.engines.search.lexicon import Synonyms
 from workers.engines.search.query import Node, QueryError, check_pattern_length, unescape
@@ -28,7 +26,6 @@ ALL_FIELDS = (1 << 64) - 1
 EXPANSIONS_MAX = 1000  # a pattern that matches more terms gives all of its documents the same score
 OTHER_FORM = 0.5  # what an occurrence of another form counts, beside 1 for the word as the query has it
 PLAIN_CHARS_MAX = 64  # ASCII words up to this length are simply lower-cased, under all text rules.
-LEGACY_EXPANSIONS_MAX = 20_000  # older nodes must be sent each term, so more are an error
 HOW = {
     "prefix": lib.ND_EXPAND_PREFIX,
     "suffix": lib.ND_EXPAND_SUFFIX,
@@ -75,7 +72,6 @@ class QueryPlan:
         """`language` is the query's, and defaults to the index's. With `stopwords`, stop words are skipped."""
         self._scorer = scorer
         tree = segment_chinese(tree, schema)
-        self._expansions_max = LEGACY_EXPANSIONS_MAX if schema.legacy else EXPANSIONS_MAX
         self._schema, self._tree, self._scored, self._verbatim = schema, tree, scored, verbatim
         self._language = language or schema.language
         self._texts = schema.text_field_bits()
@@ -85,13 +81,11 @@ class QueryPlan:
         self._infields = tuple(infields)
         self.patterns: list[Pattern] = list(dict.fromkeys(self._term_patterns(tree)))
         self._known: Mapping[Pattern, dict[bytes, int]] = {}
-        self._documents, self._may_grow, self._level = 0, False, levels.OWN
+        self._documents, self._may_grow = 0, False
 
-    def conditions(self, known: TermStats, level: int = levels.OWN) -> list[QueryCondition]:
-        """Builds the conditions. Those of a scored query depend on the cluster's apply level."""
-        self._level = level
+    def conditions(self, known: TermStats) -> list[QueryCondition]:
         self._known = dict(zip(self.patterns, known.terms, strict=True))
-        self._documents, self._may_grow = known.documents, known.may_grow and not self._schema.legacy
+        self._documents, self._may_grow = known.documents, known.may_grow
         return self._compile_node(self._tree, 1.0)
 
     def _fold_word_case(self, word: str) -> bytes:
@@ -103,9 +97,7 @@ class QueryPlan:
     def _term_patterns(self, node: Node) -> Iterator[Pattern]:
         for child in node.children:
             yield from self._term_patterns(child)
-        if node.op == "tag":
-            yield from (pattern for pattern in self._tag_patterns(node) if pattern.how >= 0 and self._schema.legacy)
-        elif node.op == "term" and (word := self._fold_word_case(node.words[0])) not in self._stopwords:
+        if node.op == "term" and (word := self._fold_word_case(node.words[0])) not in self._stopwords:
             with_stem = self._stem_pattern(node, word)
             if with_stem is not None:
                 yield with_stem
@@ -130,7 +122,7 @@ class QueryPlan:
 
     def _expansion_pattern(self, node: Node) -> Pattern:
         how = HOW[node.op] + sum(map(int, node.numbers))
-        return Pattern(how, self._fold_word_case(node.words[0]), 0, self._expansions_max + 1)
+        return Pattern(how, self._fold_word_case(node.words[0]), 0, EXPANSIONS_MAX + 1)
 
     def _resolve_field(self, node: Node, *kinds: str) -> tuple[int, Field]:
         name = node.fields[0]
@@ -148,7 +140,7 @@ class QueryPlan:
     def _tag_patterns(self, node: Node) -> list[Pattern]:
         number, field = self._resolve_field(node, "TAG")
         head, rules = bytes([TAG_MARK, number + 1]), self._schema.tokenizer_flags | field.exact * lib.ND_TEXT_EXACT
-        return [tag_pattern(head, tag, rules, self._expansions_max + 1) for tag in node.words]
+        return [tag_pattern(head, tag, rules, EXPANSIONS_MAX + 1) for tag in node.words]
 
     # ---- conditions ----
 
@@ -184,7 +176,7 @@ class QueryPlan:
             return _match_nothing()
         documents, _ = max(forms.values())
         weight *= idf(self._scorer, self._documents, documents) if self._scored else 0.0
-        is_summed = len(forms) > 1 and weight != 0 and self._level >= levels.WORD_FORMS
+        is_summed = len(forms) > 1 and weight != 0
         own = 1.0 if is_summed else weight
         other = own * OTHER_FORM if word in forms and forms[word][0] else own
         terms = [
@@ -225,9 +217,7 @@ class QueryPlan:
                 ]
                 return _match_any([[QueryCondition(lib.ND_NODE_TERM, text=head, fields=ALL_FIELDS)] for head in heads])
             case "tag":
-                return _match_any(
-                    [[condition] for pattern in self._tag_patterns(node) for condition in self._compile_tag(pattern)]
-                )
+                return _match_any([self._compile_tag(pattern) for pattern in self._tag_patterns(node)])
             case "keys":
                 listed = b"".join(struct.pack("<I", len(key)) + key for key in map(to_bytes, node.words))
                 return [QueryCondition(lib.ND_NODE_KEYS, text=listed)]
@@ -254,22 +244,18 @@ class QueryPlan:
         """Compiles a prefix, suffix, wildcard or fuzzy word."""
         pattern, fields = self._expansion_pattern(node), self._field_mask(node)
         counts = self._known.get(pattern, {})
-        if len(counts) > self._expansions_max:
+        if len(counts) > EXPANSIONS_MAX:
             return [self._unexpanded_condition(pattern, fields, weight if self._scored else 0.0)]
         known = self._compile_word(pattern.text, {text: (n, fields) for text, n in counts.items()}, weight)
         return _match_any([known, [self._unexpanded_condition(pattern, fields, 0.0)]]) if self._may_grow else known
 
     def _compile_tag(self, pattern: Pattern) -> list[QueryCondition]:
-        """Returns the conditions whose union matches the tag or tag pattern."""
-        terms = [*self._known.get(pattern, {})] if pattern.how >= 0 else [pattern.text]
-        if len(terms) > self._expansions_max or (pattern.how >= 0 and not self._schema.legacy):
+        if pattern.how >= 0:
             return [self._unexpanded_condition(pattern, ALL_FIELDS, 0.0)]
-        return [QueryCondition(lib.ND_NODE_TERM, text=term, fields=ALL_FIELDS) for term in terms]
+        return [QueryCondition(lib.ND_NODE_TERM, text=pattern.text, fields=ALL_FIELDS)]
 
     def _unexpanded_condition(self, pattern: Pattern, fields: int, weight: float) -> QueryCondition:
         """The condition for a pattern whose terms are not listed: each process expands it by itself."""
-        if self._schema.legacy:
-            raise QueryError(Kind.NEWER.value)
         how, head = pattern.how, pattern.head
         return QueryCondition(lib.ND_NODE_PATTERN, text=pattern.text, fields=fields, weight=weight, low=how, high=head)
 

@@ -17,11 +17,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from nodedb_node._native import lib
 from nodedb_node.clocks.system import now_us, wall_ms
-from nodedb_node.errors import Kind
-from nodedb_node.membership.levels import SCORERS, SEARCH_COLUMNS, SEARCH_RECHECK
-from nodedb_node.native.index import QueryCondition
 from workers import resp
 from workers.engines.search import aggregate, execute, hybrid, profile, spellcheck, table
 from workers.engines.search.aggregation import Parser
@@ -38,7 +34,6 @@ from workers.engines.search.query import QueryError
 from workers.engines.search.recheck import Fetched, Fingerprints, records_by_key
 from workers.engines.search.request import parse_search
 from workers.engines.search.schema import Schema, SchemaError, to_bytes, to_str
-from workers.engines.search.scorers import scorer_supported_by_cluster
 from workers.engines.search.wire import (
     UNKNOWN,
     UNSHARED,
@@ -48,8 +43,6 @@ from workers.engines.search.wire import (
     FetchDocuments,
     FindHits,
     IndexStats,
-    ListMatches,
-    MatchList,
     OpenIndexes,
     PartialAggregate,
     PartQuestion,
@@ -205,7 +198,6 @@ class Process:
     ) -> bytes | Page:
         """The reply to FT.SEARCH, or a page that the worker completes. `page` is one that it could not."""
         request = parse_search(argv)
-        request.scorer = scorer_supported_by_cluster(request.scorer, asked.level)
         others = DistributedQuery(self, schema.number, asked, request.timeout_ms)
         search = execute.SearchExecution(others, schema, request, self._synonym_groups(schema))
         if page is None:
@@ -242,7 +234,6 @@ class Process:
 
     async def _run_hybrid_search(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         begun, wanted = now_us(), hybrid.parse_hybrid(argv)
-        wanted.scorer = scorer_supported_by_cluster(wanted.scorer, asked.level)
         others = DistributedQuery(self, schema.number, asked, wanted.after.timeout_ms)
         total, rows = await hybrid.hybrid_search(others, schema, wanted, self._synonym_groups(schema))
         return hybrid.encode_reply(total, rows, (now_us() - begun) / 1000, asked.resp)
@@ -263,7 +254,6 @@ class Process:
 
     async def _aggregate(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         wanted = Parser(argv).found
-        wanted.scorer = scorer_supported_by_cluster(wanted.scorer, asked.level)
         others = DistributedQuery(self, schema.number, asked, wanted.timeout_ms)
         rows = await aggregate.aggregate(others, schema, wanted, self._synonym_groups(schema))
         if not wanted.cursor:
@@ -329,12 +319,6 @@ def _cursor_reply(rows: Rows, cursor: int, version: int) -> bytes:
     return b"*2\r\n" + aggregate.encode_reply(rows, version) + b":%d\r\n" % cursor
 
 
-def needs_newer_nodes(condition: QueryCondition, schema: Schema) -> bool:
-    """Whether versions below the apply level SCORERS would misread this condition."""
-    in_any_order = condition.op == lib.ND_NODE_PHRASE and condition.high != 0
-    return in_any_order or (condition.op == lib.ND_NODE_MISSING and schema.fields[condition.field].kind == "TEXT")
-
-
 class DistributedQuery:
     """One query's access to all index processes and to the documents."""
 
@@ -342,7 +326,6 @@ class DistributedQuery:
         """timeout_ms: the client's TIMEOUT, or 0 for the default."""
         self._process, self._index, self._asked = process, index, asked
         self.fingerprints = Fingerprints()
-        self.level = asked.level
         self.until_ms = wall_ms() + min(timeout_ms or asked.usual_ms or asked.timeout_ms, asked.timeout_ms)
 
     def now_ms(self) -> int:
@@ -367,7 +350,7 @@ class DistributedQuery:
         wanted = ALL_VSHARDS
         if held is not None and asked.others:
             wanted = held.vshards
-            if isinstance(question, FindHits | ListMatches | Aggregate):
+            if isinstance(question, FindHits | Aggregate):
                 wanted = wanted & vshards_of_matches(held.schema, question.conditions) or wanted
         others = [share for share in asked.others if wanted & int.from_bytes(share.vshards, "little")]
         return bool(wanted & int.from_bytes(asked.vshards, "little")), others
@@ -376,10 +359,6 @@ class DistributedQuery:
         """Returns this process's reply first."""
         if not others:
             return self._query_local(question)
-        if self._asked.level < SCORERS and isinstance(question, FindHits | ListMatches):
-            held = self._process.indexes.find(self._index)
-            if held is not None and any(needs_newer_nodes(condition, held.schema) for condition in question.conditions):
-                raise Refused(Kind.NEWER.value)
         if not is_local:
             return await self._query_remote(question, answer, others)
 
@@ -392,32 +371,17 @@ class DistributedQuery:
     async def offload(self, rows: int, work: Callable[[Check], T]) -> T:
         return await self._process.offload(rows, work, self.until_ms)
 
-    @property
-    def supports_columnar(self) -> bool:
-        return not self._asked.others or self._asked.level >= SEARCH_COLUMNS
-
-    @property
-    def supports_recheck(self) -> bool:
-        return self._asked.level >= SEARCH_RECHECK
-
     async def gather_partials(self, schema: Schema, question: Aggregate) -> list[aggregate.PartialResult]:
-        """Collects all processes' partial results. Older nodes only list their matches, so their steps run here."""
-
-        async def reduce_matches(found: list[MatchedColumns | MatchList]) -> list[aggregate.PartialResult]:
-            work = partial(aggregate.partial_aggregation, schema, question)
-            return [await self.offload(matches.total, partial(work, matches)) for matches in found]
+        """Collects all processes' partial results."""
 
         async def reduce_local_matches() -> list[aggregate.PartialResult]:
-            return await reduce_matches(self._query_local(question) if is_local else [])
+            work = partial(aggregate.partial_aggregation, schema, question)
+            local = self._query_local(question) if is_local else []
+            return [await self.offload(matches.total, partial(work, matches)) for matches in local]
 
         is_local, others = self._processes_to_ask(question)
         if not others:
             return await reduce_local_matches()
-        if not self.supports_columnar:
-            listing = ListMatches(
-                question.index, question.conditions, question.wanted, question.fields, question.scorer
-            )
-            return await reduce_matches(await self.query_all(listing, MatchList))
         remote = self._query_remote(question, PartialAggregate, others)
         theirs, mine = await asyncio.gather(remote, reduce_local_matches())
         return mine + await self.offload(
@@ -446,8 +410,7 @@ class DistributedQuery:
             if wall_ms() > self.until_ms:
                 raise Refused(LATE)
             some = slice(at, at + FETCHED_AT_ONCE)
-            compared = fingerprints[some] if self.supports_recheck else []
-            wanted = FetchDocuments(self._index, keys[some], compared, [*selections], self._asked.since_us)
+            wanted = FetchDocuments(self._index, keys[some], fingerprints[some], [*selections], self._asked.since_us)
             for places, batch in await self._process.link.call(wanted, BATCHES):
                 found.changed.update(records_by_key(batch.changed))
                 for documents, contents in zip(found.contents, batch.contents, strict=True):

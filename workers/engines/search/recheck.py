@@ -44,7 +44,6 @@ class QueryContext(Protocol):
 
     fingerprints: Fingerprints
     until_ms: int  # the query's deadline
-    level: int  # the cluster's apply level
 
     async def query_all(self, question: Question, answer: Any) -> list[Any]:
         """Sends a request to all index processes that may have matches, and returns their replies."""
@@ -70,7 +69,7 @@ class ChangedDocuments:
 
     def __init__(self, whole: QueryContext, schema: Schema, records: Mapping[bytes, bytes]) -> None:
         self._whole, self.keys = whole, records.keys()
-        self.fingerprints, self.until_ms, self.level = Fingerprints(), whole.until_ms, whole.level
+        self.fingerprints, self.until_ms = Fingerprints(), whole.until_ms
         self.now_ms, self.fetch_documents = whole.now_ms, whole.fetch_documents
         self._indexes = IndexManager(UNLIMITED, whole.now_ms)
         self._indexes.open({0: schema})

@@ -20,9 +20,8 @@ from workers.resp import ReplyError
 HASH, JSON = 3, 9  # row types: csrc/store/store.h
 KINDS = {"TEXT": 1, "TAG": 2, "NUMERIC": 3, "GEO": 4, "VECTOR": 5, "GEOSHAPE": 6}
 METRICS = {"L2": 0, "IP": 1, "COSINE": 2}
-OLD_VECTOR_TYPES = ("FLOAT32", "FLOAT64", "FLOAT16")  # the types that nodes below levels.VECTOR_TYPES support
 VECTOR_TYPES: dict[str, int] = {
-    name: getattr(lib, f"ND_VECTOR_{name}") for name in (*OLD_VECTOR_TYPES, "BFLOAT16", "INT8", "UINT8")
+    name: getattr(lib, f"ND_VECTOR_{name}") for name in ("FLOAT32", "FLOAT64", "FLOAT16", "BFLOAT16", "INT8", "UINT8")
 }
 DIMENSIONS_MAX = 32_768
 LINKS, TRIES, REACH = 16, 200, 200  # the defaults of M, EF_CONSTRUCTION and EF_RUNTIME
@@ -99,15 +98,6 @@ class Field(Struct, frozen=True, omit_defaults=True):
         """Whether this is an HNSW field, whose vectors get a graph once there are many."""
         return self.kind == "VECTOR" and self.algorithm == "HNSW"
 
-    @property
-    def has_new_vector_type(self) -> bool:
-        """Whether the vector type is unknown to nodes below levels.VECTOR_TYPES."""
-        return self.data_type not in OLD_VECTOR_TYPES
-
-    def for_older_nodes(self) -> Field:
-        """The field as nodes below levels.SEARCH_RULES understand it."""
-        return structs.replace(self, caseless=False, splits=False)
-
     def native_spec(self, schema: Schema) -> FieldSpec:
         """Returns the field's definition for the C index."""
         json = schema.is_json
@@ -115,7 +105,7 @@ class Field(Struct, frozen=True, omit_defaults=True):
         flags |= (self.exact and self.kind == "TAG") * lib.ND_TEXT_EXACT | self.partitions * lib.ND_INDEX_PARTITIONS
         if self.kind == "TAG" or (self.kind == "TEXT" and self.sortable):
             flags |= lib.ND_INDEX_KEPT
-        if json and (self.kind == "VECTOR" or (self.kind in ("NUMERIC", "GEO") and not schema.legacy)):
+        if json and self.kind in ("VECTOR", "NUMERIC", "GEO"):
             flags |= lib.ND_INDEX_MULTI
         is_one_tag = self.partitions or (json and self.separator == "," and not self.splits)
         separator = 0 if is_one_tag else ord(self.separator)
@@ -143,7 +133,6 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     stopwords: list[str]
     language: str = "english"
     hints: tuple[str, ...] = ()  # options of HINTS, which change nothing here; FT.INFO reports them
-    legacy: bool = False  # never stored: set by the worker while the cluster is below levels.SEARCH_RULES
 
     @property
     def is_json(self) -> bool:
@@ -152,7 +141,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     @property
     def tokenizer_flags(self) -> int:
         """The tokenizer's ND_TEXT_* flags for this index (csrc/search/text.h)."""
-        return int((self.language == CHINESE) * lib.ND_TEXT_IDEOGRAPHS | self.legacy * lib.ND_TEXT_LEGACY)
+        return int((self.language == CHINESE) * lib.ND_TEXT_IDEOGRAPHS)
 
     @property
     def has_locations(self) -> bool:
@@ -182,7 +171,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         """Encodes the row type, fields and key prefixes for nd_engine_feed_open (csrc/groups/engines/feed.h)."""
         texts = [field.path for field in self.fields] + self.prefixes
         parts = [len(name).to_bytes(2, "little") + name for name in map(to_bytes, texts)]
-        kind = (JSON if self.is_json else HASH) | (0 if self.legacy else lib.ND_FEED_EMPTY)
+        kind = (JSON if self.is_json else HASH) | lib.ND_FEED_EMPTY
         return struct.pack("<BBH", kind, len(self.fields), len(self.prefixes)) + b"".join(parts)
 
 

@@ -6,8 +6,6 @@ import math
 from collections.abc import Callable
 
 from nodedb_node._native import lib
-from nodedb_node.errors import Kind
-from nodedb_node.membership.levels import SCORERS as LEVEL
 from workers.engines.search.schema import ArgumentReader, SchemaError
 
 USUAL = "BM25STD"
@@ -30,15 +28,6 @@ def parse_scorer(words: ArgumentReader) -> str:
     if name not in BY_WORDS and name not in BY_DOCUMENT:
         raise SchemaError(f"No such scorer {name[:64]}: use one of {', '.join([*BY_WORDS, *BY_DOCUMENT])}")
     return name
-
-
-def scorer_supported_by_cluster(name: str, level: int) -> str:
-    """Returns the scorer to use at the cluster's apply level. Raises SchemaError if older nodes lack it."""
-    if level >= LEVEL or name == USUAL:
-        return name
-    if name == "BM25":
-        return USUAL  # older versions treat BM25 as BM25STD
-    raise SchemaError(Kind.NEWER.value)
 
 
 def idf(name: str, documents: int, count: int) -> float:

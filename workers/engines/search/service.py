@@ -13,7 +13,6 @@ from typing import Any, ClassVar, cast
 import msgspec
 
 from nodedb_node._native import lib
-from nodedb_node.membership.levels import SEARCH_RULES
 from nodedb_node.native.feed import ChangeFeed
 from nodedb_node.native.index import PLACES
 from nodedb_node.native.metrics import IndexRow, publish_index_metrics
@@ -101,7 +100,6 @@ class SearchService:
         self._earlier = dict[int, Schema]()  # by the number of an altered index: the one that answers during its build
         self._rows = dict[int, IndexRow]()  # the metrics of each index, as of the last poll
         self.vectors: dict[int, int] = {}  # the number of vectors in each vShard, as of the last poll
-        self._legacy = self.sidecar.cluster_apply_level < SEARCH_RULES
         self._poller = MetricsPoller(self.sidecar.spawn, self._metric_rows, publish_index_metrics)
 
     def adopt(self, schemas: IndexCatalog) -> None:
@@ -115,20 +113,11 @@ class SearchService:
         self.schemas, self._by_number = schemas, {index.number: index for index in schemas.indexes}
         indexes = (*schemas.indexes, *self._earlier.values())
         self._with_locations = {index.number for index in indexes if index.has_locations}
-        if self._legacy:
-            self.sidecar.stop_sharing()
-        elif self._with_locations:  # a later change of process would lose crossings of fences
+        if self._with_locations:  # a later change of process would lose crossings of fences
             self.sidecar.start_own_process()
-        self.sidecar.set_declarations(msgspec.structs.replace(index, legacy=self._legacy) for index in indexes)
+        self.sidecar.set_declarations(indexes)
         if not schemas.indexes:  # no index process will start, so delete the saved HNSW graphs here
             self.sidecar.spawn(hnsw_files.prune_graph_files(self._graph_directory))
-
-    def _rebuild_on_level_change(self) -> None:
-        """Rebuilds the indexes when the cluster's apply level changes the tokenizer, which must agree on all nodes."""
-        if self._legacy != (self.sidecar.cluster_apply_level < SEARCH_RULES):
-            self._legacy = not self._legacy
-            self.sidecar.restart()
-            self.adopt(self.schemas)
 
     def _build_open_index_request(self, indexes: dict[int, Schema]) -> OpenIndexes:
         own = worker_shares(self._host.boot)[self._host.boot.worker]
@@ -198,7 +187,6 @@ class SearchService:
     async def _catch_up(self, number: int, vshards: bytes, since_us: int) -> Link:
         """Returns when the index process has been sent all acknowledged writes to these vShards. Raises Refused, and
         does so early if another copy of the index may answer."""
-        self._rebuild_on_level_change()
         await self._wait_if_unshared(number)
         if number in self._earlier or has_other_copies(self._host.boot):
             self.sidecar.require_ready(number, vshards)
@@ -273,7 +261,6 @@ class SearchService:
     def copy_metrics(self, metrics: Any) -> None:
         """Writes the search metrics into the worker's nd_metrics."""
         metrics.index_behind, metrics.index_starts = self.sidecar.unsent_changes, self.sidecar.starts
-        self._rebuild_on_level_change()
         self._poller.poll(metrics, self.sidecar.active)
 
     async def _metric_rows(self) -> list[IndexRow]:

@@ -178,7 +178,7 @@ class ReadMatches(Struct, frozen=True, tag="matches"):
 
 
 class ReadDocuments(Struct, frozen=True, tag="read"):
-    """Replaces ReadMatches below levels.SEARCH_RECHECK. Answer: the contents of one selection."""
+    """Like ReadMatches, for documents without fingerprints. Answer: the contents of one selection."""
 
     keys: bytes
     names: bytes
@@ -231,9 +231,9 @@ class FindHits(Struct, frozen=True, tag="find"):
     wanted: ResultOptions
     beside: int = -1  # a field whose values come with the hits
     reach: int = 0  # the number of candidates in an HNSW search; 0 = exact search
-    scorer: int = 0  # ND_SCORER_…, which versions before apply level 7 do not know
+    scorer: int = 0  # ND_SCORER_…
     may_divide: bool = False  # `reach` is the default, and not the user's choice
-    divided_among: int = 1  # the processes that share the effort; older versions each make the full one
+    divided_among: int = 1  # the processes that share the effort
 
 
 SHAPE = 100  # the op of a shape condition, which each process resolves to keys; its `low` indexes RELATIONS
@@ -247,7 +247,7 @@ class Hit(Struct, frozen=True, array_like=True):
     score: float
     order: Value  # the document's sort value
     beside: Value = None
-    fingerprint: float = 0.0  # of its indexed fields; older nodes neither send nor read it
+    fingerprint: float = 0.0  # of its indexed fields
 
 
 class TopHits(Struct, frozen=True, array_like=True):
@@ -255,26 +255,6 @@ class TopHits(Struct, frozen=True, array_like=True):
 
     total: int
     hits: list[Hit]
-
-
-class ListMatches(Struct, frozen=True, tag="list"):
-    """Lists all matching documents with the values of these fields. It replaces Aggregate below
-    levels.SEARCH_COLUMNS. Answer: MatchList."""
-
-    index: int
-    conditions: list[QueryCondition]
-    wanted: ResultOptions
-    fields: list[int]
-    scorer: int = 0  # as in FindHits
-
-
-class MatchList(Struct, frozen=True, array_like=True):
-    """The matching documents, with a column of values for each requested field."""
-
-    total: int
-    keys: list[bytes]
-    scores: list[float]
-    columns: list[list[Value]]
 
 
 class Aggregate(Struct, frozen=True, tag="aggregate"):
@@ -349,5 +329,5 @@ class ValidateShape(Struct, frozen=True, tag="judge"):
     earth: bool
 
 
-Question = CountTerms | FindHits | ListMatches | Aggregate | GetIndexStats
+Question = CountTerms | FindHits | Aggregate | GetIndexStats
 PartQuestion = Question | ReadCursor | ValidateShape

@@ -8,16 +8,14 @@ import asyncio
 import msgspec
 
 from nodedb_node.errors import Kind
-from nodedb_node.membership import levels
+from nodedb_node.native.index import PLACES
 from workers import resp
 from workers.acl.user import READ, WRITE
 from workers.engines.registry import EngineCatalog
 from workers.engines.search.cursors import cursor_owner
 from workers.engines.search.info import describe_index
 from workers.engines.search.schema import (
-    CHINESE,
     Fence,
-    Field,
     Schema,
     SchemaError,
     is_valid_name,
@@ -80,32 +78,12 @@ def _check_index_buildable(ctx: HandlerContext, schemas: EngineCatalog) -> Engin
     return schemas
 
 
-def _fields_supported_by_cluster(ctx: HandlerContext, fields: list[Field]) -> list[Field]:
-    """The fields with only the options that all nodes act on. Raises SchemaError if a node could not read them."""
-    if ctx.search.sidecar.cluster_apply_level < levels.VECTOR_TYPES and any(
-        field.has_new_vector_type for field in fields
-    ):
-        raise SchemaError(Kind.NEWER.value)
-    if ctx.search.sidecar.cluster_apply_level < levels.PARTITION_KEYS and any(field.partitions for field in fields):
-        raise SchemaError(Kind.NEWER.value)
-    return (
-        [field.for_older_nodes() for field in fields]
-        if ctx.search.sidecar.cluster_apply_level < levels.SEARCH_RULES
-        else fields
-    )
-
-
 async def create_index(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if ctx.db:
         return resp.error("ERR Cannot create index on db != 0")
-    schema, sidecar = parse_create(argv), ctx.search.sidecar
-    if schema.language == CHINESE and sidecar.cluster_apply_level < levels.SCORERS:
-        return resp.error(Kind.NEWER.value)
+    schema = parse_create(argv)
     _require_read_access(ctx, schema, "ft.create")
-    schema = msgspec.structs.replace(schema, fields=_fields_supported_by_cluster(ctx, schema.fields))
-    await ctx.indexes.change(
-        lambda schemas: _check_index_buildable(ctx, schemas.with_index(schema, sidecar.declarations_max))
-    )
+    await ctx.indexes.change(lambda schemas: _check_index_buildable(ctx, schemas.with_index(schema, PLACES)))
     return resp.OK
 
 
@@ -132,7 +110,7 @@ async def drop_index(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 async def alter_index(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     await require_accessible_index(ctx, argv[1], "ft.alter")
-    fields = _fields_supported_by_cluster(ctx, parse_alter(argv[2:]))
+    fields = parse_alter(argv[2:])
 
     def altered(schemas: EngineCatalog) -> EngineCatalog:
         schema = schemas.find(to_str(argv[1]))  # another client may have altered it meanwhile

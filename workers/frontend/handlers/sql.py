@@ -13,6 +13,7 @@ from msgspec import structs
 
 from nodedb_node.membership import levels
 from nodedb_node.native.access import OK
+from nodedb_node.native.index import PLACES
 from workers import resp
 from workers.acl.access import AccessControl
 from workers.acl.user import READ, WRITE
@@ -241,8 +242,8 @@ class AuthorizedCatalog:
 
     def _check_table_limit(self, schemas: EngineCatalog) -> None:
         reserved = [name for name, claim in schemas.claims.items() if claim.committed]  # a rollback needs their room
-        if len({*claims.tables_by_name(schemas.tables), *reserved}) >= (most := self._service.sidecar.declarations_max):
-            raise SqlError("54000", f"the limit of {most} tables is reached", "drop one")
+        if len({*claims.tables_by_name(schemas.tables), *reserved}) >= PLACES:
+            raise SqlError("54000", f"the limit of {PLACES} tables is reached", "drop one")
         if why := self._service.sidecar.memory_limit_error():
             raise SqlError("53200", why.removeprefix("OOM "))
 
