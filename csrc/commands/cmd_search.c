@@ -30,25 +30,41 @@ static void reply_hash(nd_cmd *c)
     nd_walker_end(&w);
 }
 
+static void reply_printed(nd_cmd *c, json_bytes *text)
+{
+    if (text->full)
+        cmd_refuse(c, ERR_LONG_ANSWER);
+    else
+        cmd_reply_bulk(c, &(nd_arg){text->p, (uint32_t)text->len});
+    json_free(text);
+}
+
 /* Replies with a string as it is, and with any other value as JSON text. */
 static void reply_value(nd_cmd *c, const uint8_t *value)
 {
-    const json_style style = {0};
     json_bytes out = {.max = c->max_reply_size};
     if (json_is_string(value)) {
         const nd_arg text = json_get_string(value);
         cmd_reply_bulk(c, &text);
         return;
     }
-    json_print(value, &out, &style, 0);
-    if (out.full)
-        cmd_refuse(c, ERR_LONG_ANSWER);
-    else
-        cmd_reply_bulk(c, &(nd_arg){out.p, (uint32_t)out.len});
-    json_free(&out);
+    json_print(value, &out, &(json_style){0}, 0);
+    reply_printed(c, &out);
 }
 
-/* Replies with the first value that each path leads to. */
+/* Replies with the text of a JSON array of all values that the path has found. */
+static void reply_all_values(nd_cmd *c, const document *d)
+{
+    json_bytes out = {.max = c->max_reply_size};
+    for (uint32_t i = 0; i < d->found.n && !out.full; i++) {
+        json_add_raw_bytes(&out, i ? "," : "[", 1);
+        json_print(d->p + d->found.at[i], &out, &(json_style){0}, 0);
+    }
+    json_add_raw_bytes(&out, "]", 1);
+    reply_printed(c, &out);
+}
+
+/* Replies with the first value that each path leads to, or with all if a zero byte precedes the path. */
 static void reply_json(nd_cmd *c)
 {
     static const nd_arg root = {(const uint8_t *)"$", 1};
@@ -61,8 +77,12 @@ static void reply_json(nd_cmd *c)
             reply_value(c, d.p);
     }
     for (uint32_t i = 2; i < c->argc && cmd_reply_fits(c, at); i++) {
-        document_eval_path(&d, cmd_arg(c, i));
-        if (!cmd_stopped(c) && d.found.n && d.p[d.found.at[0]] != JSON_NULL)
+        const nd_arg *name = cmd_arg(c, i);
+        const bool wants_all = name->len > 0 && name->ptr[0] == 0;
+        document_eval_path(&d, &(nd_arg){name->ptr + wants_all, name->len - wants_all});
+        if (!cmd_stopped(c) && d.found.n && wants_all)
+            reply_all_values(c, &d);
+        else if (!cmd_stopped(c) && d.found.n && d.p[d.found.at[0]] != JSON_NULL)
             reply_value(c, d.p + d.found.at[0]);
         else
             cmd_reply_nil(c);

@@ -134,6 +134,7 @@ SQL_LATE_PRIMARY_KEYS = 14  # an added primary key names the rows: workers/engin
 SQL_NOT_VALID = 14  # constraints whose older rows have not been checked: workers/engines/sql/schema/table.py
 SQL_KEPT_SNAPSHOTS = 14  # a read-only transaction keeps a snapshot: workers/engines/sql/session/read_only_snapshot.py
 
+JSON_ARRAY_REPLIES = 15  # searches in DIALECT 3 return all values of a path: csrc/commands/cmd_search.c
 SPARED_TABLES = 15  # flushes and eviction leave the rows of SQL tables alone: csrc/store/table_usage.h
 
 

@@ -548,3 +548,37 @@ def test_a_worker_that_leads_all_keys_replies_as_its_index_process_would(tmp_pat
                 query = ("cat", "SORTBY", "n", "LIMIT", 0, count, *options.split())
                 found = link.call("FT.SEARCH", "i", *query)
                 assert len(found) > 2 * count and found == link.call("FT.PROFILE", "i", "SEARCH", "QUERY", *query)[0]
+
+
+def test_skipinitialscan_is_refused_while_it_would_have_to_skip_a_document(node: Node) -> None:
+    call = node.client().execute_command
+    create = ("FT.CREATE", "fresh", "PREFIX", 1, "[new]*:", "SKIPINITIALSCAN", "SCHEMA", "body", "TEXT")
+    call("HSET", "n:beside the prefix", "body", "other")
+    call("SET", "[new]*:no hash", "other")
+    call(*create)
+    call("HSET", "[new]*:1", "body", "keep")
+    with pytest.raises(redis.ResponseError, match="only while there are none"):
+        call("FT.ALTER", "fresh", "SKIPINITIALSCAN", "SCHEMA", "ADD", "title", "TEXT")
+    call("FT.DROPINDEX", "fresh")
+    with pytest.raises(redis.ResponseError, match="only while there are none"):
+        call(*create)
+
+
+def test_dialect_3_returns_all_values_of_a_path(node: Node) -> None:
+    with redis.Redis(port=node.port, protocol=2, decode_responses=True, socket_timeout=60) as client:
+        index(client, "colours", "painted:", TagField("$.colours[*]", as_name="colours"), kind=IndexType.JSON)
+        client.json().set("painted:1", "$", {"colours": ["red", "blue"]})
+
+        def fields(*options: str | int) -> Any:
+            return client.execute_command("FT.SEARCH", "colours", "*", *options)[2]
+
+        assert fields("RETURN", 2, "colours", "$.none", "DIALECT", 3) == ["colours", '["red","blue"]']
+        assert fields("DIALECT", 4) == ["$", '[{"colours":["red","blue"]}]']
+        with pytest.raises(redis.ResponseError, match="needs DIALECT 2"):
+            client.execute_command("FT.AGGREGATE", "colours", "*", "LOAD", 1, "@colours", "DIALECT", 3)
+        client.execute_command("FT.CONFIG", "SET", "DEFAULT_DIALECT", 3)
+        try:
+            assert fields("RETURN", 1, "colours") == ["colours", '["red","blue"]']
+            assert fields("RETURN", 1, "colours", "DIALECT", 2) == ["colours", "red"]
+        finally:
+            client.execute_command("FT.CONFIG", "SET", "DEFAULT_DIALECT", 2)

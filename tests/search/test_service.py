@@ -116,7 +116,7 @@ def test_the_index_before_an_alteration_answers_what_names_no_added_field() -> N
     service.sidecar = Mock()
     service.adopt(catalog := IndexCatalog().with_index(parse_create(b"FT.CREATE i SCHEMA title TEXT".split()), 9))
     for name in (b"tit", b"n"):
-        catalog = catalog.with_added_fields(catalog.indexes[0], parse_alter([b"SCHEMA", b"ADD", name, b"TEXT"]))
+        catalog = catalog.with_added_fields(catalog.indexes[0], parse_alter([b"SCHEMA", b"ADD", name, b"TEXT"])[0])
         service.adopt(catalog)
     assert [one.number for one in service.sidecar.set_declarations.call_args.args[0]] == [3, 1]
     for words, numbers in {b"@title:x": [3, 1], b"@tit:x": [3], b"@title|n:x": [3], b"* SORTBY n": [3]}.items():

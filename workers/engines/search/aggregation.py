@@ -35,6 +35,11 @@ class Aggregation:
     scorer: str = scorers.USUAL
     language: str = ""
     limited: bool = False
+    dialect: int = 0  # 0 selects the default
+
+    @property
+    def loads_fields(self) -> bool:
+        return self.everything or any(name not in ("__key", SCORE) for name in self.loaded.values())
 
 
 class Parser:
@@ -99,7 +104,7 @@ class Parser:
             case "PARAMS":
                 found.parameters |= parse_parameters(words)
             case "DIALECT":
-                words.take_integer("DIALECT", 1, 4)
+                found.dialect = words.take_integer("DIALECT", 1, 4)
             case "LANGUAGE":
                 found.language = parse_language(words)
             case "WITHCOUNT" | "WITHOUTCOUNT":

@@ -16,6 +16,7 @@ from msgspec import structs
 from nodedb_node._native import lib
 from nodedb_node.native.index import TAG_MARK, ResultOptions, normalize_term
 from workers.engines.search import scorers
+from workers.engines.search.dialects import ALL_VALUES
 from workers.engines.search.highlight import non_negated_nodes, word_matcher
 from workers.engines.search.lexicon import Synonyms
 from workers.engines.search.page import FieldsToRead, Page, ReplyOptions, Row, format_number
@@ -351,16 +352,15 @@ def build_rows(
                 row.fields += (shown, format_number(distance))
     if returned is not None:
         stored = [(name, label) for name, label in returned if name not in distances]
-        return rows, FieldsToRead(
-            [to_bytes(field_path(schema, name)) for name, _ in stored], [to_bytes(label) for _, label in stored]
-        )
+        paths = [ALL_VALUES * request.returns_arrays + to_bytes(field_path(schema, name)) for name, _ in stored]
+        return rows, FieldsToRead(paths, [to_bytes(label) for _, label in stored])
     for row in rows if schema.is_json and request.sortby and not distances else ():  # the reply includes the sort value
         if row.order is not None:
             row.fields += (
                 to_bytes(request.sortby),
                 row.order if isinstance(row.order, bytes) else format_number(row.order),
             )
-    return rows, ALL_FIELDS
+    return rows, FieldsToRead([ALL_VALUES + b"$"], [b"$"]) if request.returns_arrays else ALL_FIELDS
 
 
 def ranges_yielding_distance(tree: Node) -> Iterator[tuple[str, Node]]:

@@ -19,8 +19,8 @@ import msgspec
 
 from nodedb_node.clocks.system import now_us, wall_ms
 from workers import resp
-from workers.engines.search import aggregate, execute, hybrid, profile, spellcheck, table
-from workers.engines.search.aggregation import Parser
+from workers.engines.search import aggregate, dialects, execute, hybrid, profile, spellcheck, table
+from workers.engines.search.aggregation import Aggregation, Parser
 from workers.engines.search.cursors import CursorRegistry, Rows
 from workers.engines.search.evaluation import Check
 from workers.engines.search.explain import explain_query
@@ -32,7 +32,7 @@ from workers.engines.search.partitions import ALL_VSHARDS, crowded_parts, vshard
 from workers.engines.search.plan import QueryPlan, with_synonyms
 from workers.engines.search.query import QueryError
 from workers.engines.search.recheck import Fetched, Fingerprints, records_by_key
-from workers.engines.search.request import parse_search
+from workers.engines.search.request import Request, parse_search
 from workers.engines.search.schema import Schema, SchemaError, to_bytes, to_str
 from workers.engines.search.wire import (
     UNKNOWN,
@@ -197,7 +197,9 @@ class Process:
         self, schema: Schema, argv: list[bytes], asked: RunCommand, may_be_unread: bool, page: Page | None = None
     ) -> bytes | Page:
         """The reply to FT.SEARCH, or a page that the worker completes. `page` is one that it could not."""
-        request = parse_search(argv)
+        request = _parse_in_dialect(schema, argv, asked)
+        if request.returns_arrays and not request.nocontent:
+            dialects.check_arrays_are_supported(asked.level, bool(request.highlight or request.summary))
         others = DistributedQuery(self, schema.number, asked, request.timeout_ms)
         search = execute.SearchExecution(others, schema, request, self._synonym_groups(schema))
         if page is None:
@@ -214,7 +216,7 @@ class Process:
         return self.lexicon.synonyms.get(schema.name, {})
 
     async def _explain(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
-        request = parse_search(argv)
+        request = _parse_in_dialect(schema, argv, asked)
         tree, nearest = request.parse_query(schema)
         tree = with_synonyms(tree, self._synonym_groups(schema), schema) if request.uses_synonyms else tree
         QueryPlan(schema, tree)  # raises for unknown fields
@@ -234,6 +236,7 @@ class Process:
 
     async def _run_hybrid_search(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         begun, wanted = now_us(), hybrid.parse_hybrid(argv)
+        _check_dialect(schema, wanted.after, asked, wanted.query, wanted.only)
         others = DistributedQuery(self, schema.number, asked, wanted.after.timeout_ms)
         total, rows = await hybrid.hybrid_search(others, schema, wanted, self._synonym_groups(schema))
         return hybrid.encode_reply(total, rows, (now_us() - begun) / 1000, asked.resp)
@@ -254,6 +257,7 @@ class Process:
 
     async def _aggregate(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         wanted = Parser(argv).found
+        _check_dialect(schema, wanted, asked, wanted.query)
         others = DistributedQuery(self, schema.number, asked, wanted.timeout_ms)
         rows = await aggregate.aggregate(others, schema, wanted, self._synonym_groups(schema))
         if not wanted.cursor:
@@ -301,6 +305,21 @@ class GuestSession(Process):
         if isinstance(found, IndexStats):  # the workers' figures are summed, and worker 0 reports these
             return msgspec.structs.replace(found, bytes=0, refused=0, held=0, drawn=0)
         return found
+
+
+def _parse_in_dialect(schema: Schema, argv: list[bytes], asked: RunCommand) -> Request:
+    request = parse_search(argv)
+    dialect = request.dialect or asked.usual_dialect
+    dialects.check_grouping(dialect, schema, request.query, request.parameters)
+    request.returns_arrays = dialects.returns_arrays(dialect, schema)
+    return request
+
+
+def _check_dialect(schema: Schema, aggregation: Aggregation, asked: RunCommand, *queries: str) -> None:
+    dialect = aggregation.dialect or asked.usual_dialect
+    dialects.check_loads(dialect, schema, aggregation.loads_fields)
+    for query in queries:
+        dialects.check_grouping(dialect, schema, query, aggregation.parameters)
 
 
 def _packed_partial_result(

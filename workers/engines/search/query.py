@@ -91,6 +91,8 @@ class Group:
     signs: list[str] = field(default_factory=list)
     branches: list[Node] = field(default_factory=list)
     items: list[Node] = field(default_factory=list)  # the conditions since the last `|`
+    has_sign: bool = False  # for dialects.py: an item begins with - or ~
+    has_field: bool = False  # likewise: an item's words are restricted to fields
 
 
 class KnnClause(Struct, frozen=True):
@@ -129,10 +131,11 @@ class Parser:
         while True:
             group, flatten = groups[-1], len(groups) > KEPT_GROUPS
             if self.peek() not in ("", ")", "|", "]", "}", "="):
+                is_signed = self.text[self.at] in "-~"
                 if isinstance(item := self.parse_item(), Group):
                     groups.append(item)
                 else:
-                    group.items.append(item)
+                    self.add_item(group, item, is_signed)
                 continue
             if not group.items:
                 self.raise_syntax_error()
@@ -144,9 +147,11 @@ class Parser:
             if not groups:
                 return node
             self.expect(")")
-            groups[-1].items.append(
-                self.apply_modifiers(restrict_to_fields(node, group.fields) if group.fields else node, group.signs)
-            )
+            node = restrict_to_fields(node, group.fields) if group.fields else node
+            self.add_item(groups[-1], self.apply_modifiers(node, group.signs), bool(group.signs))
+
+    def add_item(self, group: Group, node: Node, is_signed: bool) -> None:
+        group.items.append(node)
 
     def parse_item(self) -> Node | Group:
         """Parses one condition, or returns a new Group at an opening parenthesis."""

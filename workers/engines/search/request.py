@@ -41,6 +41,8 @@ class Request:
     scorer: str = USUAL
     expander: str = "DEFAULT"
     stopwords: bool = True  # drop stop words from the query
+    dialect: int = 0  # 0 selects the default
+    returns_arrays: bool = False  # each JSON path gives all its values
 
     @property
     def uses_stemming(self) -> bool:
@@ -127,7 +129,7 @@ def _parse_option(found: Request, option: str, words: ArgumentReader) -> None:
         case "TIMEOUT":
             found.timeout_ms = words.take_integer("TIMEOUT", 0, 1 << 31)
         case "DIALECT":
-            words.take_integer("DIALECT", 1, 4)
+            found.dialect = words.take_integer("DIALECT", 1, 4)
         case "LANGUAGE":
             found.language = parse_language(words)
         case "EXPANDER":

@@ -41,7 +41,8 @@ STOPWORDS = (
     "a an and are as at be but by for if in into is it no not of on or such that the their then there these they this "
     "to was will with"
 )
-HINTS = ("MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS", "SKIPINITIALSCAN")
+HINTS = ("MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS")  # they save memory in Redis
+SKIP_EXISTING = "SKIPINITIALSCAN"
 FIELD_OPTIONS = {  # each option, with the field types that accept it
     "WEIGHT": ("TEXT",),
     "NOSTEM": ("TEXT",),
@@ -132,7 +133,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     fields: list[Field]
     stopwords: list[str]
     language: str = "english"
-    hints: tuple[str, ...] = ()  # options of HINTS, which change nothing here; FT.INFO reports them
+    hints: tuple[str, ...] = ()  # options of HINTS, which FT.INFO reports; 0.10.0 also stored SKIP_EXISTING
 
     @property
     def is_json(self) -> bool:
@@ -345,7 +346,7 @@ def parse_create(argv: list[bytes]) -> Schema:
             case "SCORE":
                 if words.take_number("SCORE") != 1:
                     raise SchemaError("ERR a SCORE other than 1 is not supported")
-            case _ if option in HINTS:
+            case _ if option in (*HINTS, SKIP_EXISTING):
                 hints[option] = None
             case "INDEXALL":  # every index lists all of its documents
                 if not words.accept_keyword("ENABLE", "DISABLE"):
@@ -387,13 +388,13 @@ def check_fields(fields: list[Field], others: Sequence[str] = ()) -> None:
         raise SchemaError("Fields arguments are missing")
 
 
-def parse_alter(argv: list[bytes]) -> list[Field]:
-    """Parses the new fields from the arguments after FT.ALTER's index name."""
+def parse_alter(argv: list[bytes]) -> tuple[list[Field], bool]:
+    """Parses the arguments after FT.ALTER's index name: the new fields, and whether SKIP_EXISTING is given."""
     words = ArgumentReader(map(to_str, argv))
-    words.accept_keyword("SKIPINITIALSCAN")  # ignored: an index always covers existing documents
+    skips_existing = bool(words.accept_keyword(SKIP_EXISTING))
     if words.take("SCHEMA").upper() != "SCHEMA" or words.take("ADD").upper() != "ADD":
         raise SchemaError("ERR FT.ALTER expects SCHEMA ADD, followed by fields")
-    return parse_fields(words.take_rest())
+    return parse_fields(words.take_rest()), skips_existing
 
 
 def parse_fields(arguments: list[str]) -> list[Field]:

@@ -18,6 +18,7 @@ from nodedb_node.native.index import PLACES
 from nodedb_node.native.metrics import IndexRow, publish_index_metrics
 from nodedb_node.partition import VSHARDS
 from workers import resp
+from workers.engines.search.dialects import USUAL_DIALECT
 from workers.engines.search.dispatch import RETRIED, QueryDispatcher, worker_shares
 from workers.engines.search.documents import DocumentReader
 from workers.engines.search.info import Progress
@@ -163,10 +164,9 @@ class SearchService:
         else:
             link = await self._catch_up(number, vshards, since_us)
         deadline_ms, usual_ms = self._host.engine.timeouts.command_ms, int(self.schemas.settings.get("TIMEOUT", 0))
-        level = self.sidecar.cluster_apply_level
-        asked = RunCommand(
-            number, argv, version, deadline_ms, level, usual_ms, vshards, others, not others, since_us, bool(joined)
-        )
+        level, dialect = self.sidecar.cluster_apply_level, self.schemas.settings.get("DEFAULT_DIALECT", USUAL_DIALECT)
+        scope = vshards, others, not others, since_us, bool(joined)
+        asked = RunCommand(number, argv, version, deadline_ms, level, usual_ms, *scope, int(dialect))
         found: bytes | Page = await link.call(asked, REPLY)
         if isinstance(found, bytes):
             return found

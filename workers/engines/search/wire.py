@@ -45,6 +45,7 @@ class RunCommand(Struct, frozen=True, tag="ask"):
     reads_documents: bool = False  # the worker completes a page itself
     since_us: int = 0  # the query's start, if it reads this node's replicas; 0 if it reads the leaders
     is_shared: bool = False  # `vshards` includes those of the other workers that share the process
+    usual_dialect: int = 2
 
 
 class CompletePage(Struct, frozen=True, tag="complete"):

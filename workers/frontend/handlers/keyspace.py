@@ -7,6 +7,7 @@ node. So the result is not a point-in-time snapshot. Invariant: if one part fail
 
 import asyncio
 import random
+import re
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
@@ -244,6 +245,12 @@ async def _keys_reply(
 async def keys(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """KEYS pattern. Calls from scripts may add a TYPE option."""
     return await _keys_reply(ctx, ctx.covered_groups(), [b"MATCH", *argv[1:]])
+
+
+async def has_key(ctx: HandlerContext, prefix: bytes, kind: bytes) -> bool:
+    """Whether a key of this type begins with the prefix, on whichever port the client is."""
+    options = [b"MATCH", re.sub(rb"[][*?\\]", rb"\\\g<0>", prefix) + b"*", b"TYPE", kind]
+    return any(piece.number for piece in await _matching_keys_in_group(ctx, range(VSHARDS), options, 1, None))
 
 
 def _groups_of_slot(ctx: HandlerContext, slot: int) -> list[range]:

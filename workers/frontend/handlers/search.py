@@ -15,6 +15,7 @@ from workers.engines.registry import EngineCatalog
 from workers.engines.search.cursors import cursor_owner
 from workers.engines.search.info import describe_index
 from workers.engines.search.schema import (
+    SKIP_EXISTING,
     Fence,
     Schema,
     SchemaError,
@@ -27,6 +28,7 @@ from workers.engines.search.schema import (
 from workers.engines.search.wire import QueryIndex, ReadCursor, ValidateShape
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.handlers.keyspace import has_key
 from workers.frontend.handlers.multikey import sum_per_vshard
 from workers.sidecar.dependencies import SHAPES, missing_package_error
 from workers.sidecar.wire import HIDDEN, Share
@@ -34,6 +36,8 @@ from workers.sidecar.wire import HIDDEN, Share
 UNKNOWN = "Unknown index name"
 NOPERM = "NOPERM User does not have the required permissions to query the index"
 MAY_NOT_DELETE = "NOPERM deleting the documents of an index requires write access to all of its keys"
+CANNOT_SKIP = "ERR an index covers all keys with its prefixes, so SKIPINITIALSCAN is possible only while there are none"
+COVERS_SKIPPED = "ERR in spite of SKIPINITIALSCAN, this index also covers older keys: drop it without DD"
 NO_VSHARDS = bytes(128)
 DELETED = 1000  # keys deleted per batch
 
@@ -78,11 +82,21 @@ def _check_index_buildable(ctx: HandlerContext, schemas: EngineCatalog) -> Engin
     return schemas
 
 
+async def _require_no_documents(ctx: HandlerContext, schema: Schema) -> None:
+    """An index is built from all its keys at each start, so it cannot leave out the older ones. Raises SchemaError."""
+    for prefix in schema.prefixes:
+        if await has_key(ctx, to_bytes(prefix), b"ReJSON-RL" if schema.is_json else b"hash"):
+            raise SchemaError(CANNOT_SKIP)
+
+
 async def create_index(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if ctx.db:
         return resp.error("ERR Cannot create index on db != 0")
     schema = parse_create(argv)
     _require_read_access(ctx, schema, "ft.create")
+    if SKIP_EXISTING in schema.hints:
+        await _require_no_documents(ctx, schema)
+        schema = msgspec.structs.replace(schema, hints=tuple(hint for hint in schema.hints if hint != SKIP_EXISTING))
     await ctx.indexes.change(lambda schemas: _check_index_buildable(ctx, schemas.with_index(schema, PLACES)))
     return resp.OK
 
@@ -103,14 +117,18 @@ async def drop_index(ctx: HandlerContext, argv: list[bytes]) -> bytes:
             return resp.error(MAY_NOT_DELETE)
         if table := ctx.sql.owned_table_under_prefixes(schema.prefixes):
             return resp.error(f'ERR the index covers the SQL table "{table.name}": drop it without DD')
+        if SKIP_EXISTING in schema.hints:
+            return resp.error(COVERS_SKIPPED)
         await _delete_documents(ctx, schema)
     await ctx.indexes.change(lambda schemas: schemas.without_index(schema))
     return resp.OK
 
 
 async def alter_index(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    await require_accessible_index(ctx, argv[1], "ft.alter")
-    fields = parse_alter(argv[2:])
+    current = await require_accessible_index(ctx, argv[1], "ft.alter")
+    fields, skips_existing = parse_alter(argv[2:])
+    if skips_existing:
+        await _require_no_documents(ctx, current)
 
     def altered(schemas: EngineCatalog) -> EngineCatalog:
         schema = schemas.find(to_str(argv[1]))  # another client may have altered it meanwhile

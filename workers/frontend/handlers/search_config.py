@@ -12,6 +12,7 @@ from msgspec import structs
 
 from nodedb_node.errors import Kind
 from workers import resp
+from workers.engines.search.dialects import USUAL_DIALECT
 from workers.engines.search.lexicon import Lexicon, synonym_groups_by_word
 from workers.engines.search.schema import SchemaError, is_valid_name, to_str
 from workers.engines.search.wire import HITS_MAX, ROWS_MAX
@@ -89,7 +90,7 @@ async def aliaslist(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 
 # The settings that FT.CONFIG SET can change, as (minimum, maximum, default), and the read-only ones.
-SETTINGS = {"TIMEOUT": (0, 1 << 31, 0), "DEFAULT_DIALECT": (1, 4, 2)}
+SETTINGS = {"TIMEOUT": (0, 1 << 31, 0), "DEFAULT_DIALECT": (1, 4, USUAL_DIALECT)}
 FIXED = {"MAXSEARCHRESULTS": HITS_MAX, "MAXAGGREGATERESULTS": ROWS_MAX, "MAXPREFIXEXPANSIONS": (1 << 32) - 1}
 
 
