@@ -47,10 +47,8 @@ typedef struct origin {
     uint32_t waiting;    /* a peer's commands that wait for room */
     uint32_t oldest_seq; /* with has_oldest: the command whose reply a peer's client needs first (window.c) */
     bool has_oldest;
-    uint64_t last_batch; /* the highest number of a batch that has taken one of them (queues/older_nodes.h) */
-    uint64_t vshards;    /* bitmap of the pending commands' vShards, modulo 64; cleared when `pending` reaches 0 */
-    uint64_t promised;   /* upper bound on the pending commands' reply bytes (window.c); cleared with `vshards` */
-    uint64_t planned_ns; /* estimated time of the pending commands (turn_time.h); cleared with `vshards` */
+    uint64_t promised;   /* upper bound on the pending commands' reply bytes (window.c); cleared when none is left */
+    uint64_t planned_ns; /* estimated time of the pending commands (turn_time.h); cleared likewise */
     uint64_t spent_ns;   /* measured time of a peer's connection since it last had to wait for another turn */
     uint64_t owed;       /* reply bytes that a peer's client has not read yet */
     bytes parked;        /* commands that wait until the client reads its replies, from parked_at on */

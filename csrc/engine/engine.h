@@ -206,7 +206,6 @@ struct nd_engine {
     uint32_t pool_n;
     uint64_t pool_bytes;
     uint64_t gathered_bytes, pending;
-    uint64_t deferred_bytes;            /* size of the reads that wait in batches */
     uint32_t vshard_first, vshard_last; /* this worker's range */
     nd_wal_rec *recs;
     batch **rec_batches;

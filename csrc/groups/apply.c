@@ -23,7 +23,6 @@
 #include "groups/txn/locks.h"
 #include "groups/local/txn.h"
 #include "groups/vshard/expiry.h"
-#include "groups/vshard/read.h"
 #include "groups/vshard/write.h"
 #include "waiting/blocking.h"
 
@@ -85,7 +84,7 @@ static void prefetch_rows(nd_engine *e, const batch *b, uint32_t first, nd_place
     for (uint32_t i = 0; i < n && n > 1; i++) {
         near[i] = (nd_placed){0};
         if (vshard_for_log_entry(o[i].row, o[i].vshard) != ND_VSHARD_NONE && !(o[i].row->flags & ND_CMD_TXN) &&
-            first_key(o[i].read ? &b->reads : &b->entry, o[i].offset + 4, &near[i].key))
+            first_key(&b->entry, o[i].offset + 4, &near[i].key))
             near[i].place = nd_store_list_for_prefetch(e->store, &rows, o[i].vshard, ND_TYPE_STRING, &near[i].key);
     }
     nd_store_prefetch_list(&rows);
@@ -127,7 +126,7 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
     advance_read_stamp(e, b);
     g->now_ms = b->now_ms;
     if (__builtin_expect(b->is_part, 0))
-        txns_apply(e, b); /* reads may wait for this batch too, as for any other that is in flight */
+        txns_apply(e, b);
     for (uint32_t k = 0; k < b->n_ops && !e->fatal; k++) {
         const op *o = &b->ops[k];
         if (k % LOOK_AHEAD == 0)
@@ -135,10 +134,6 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         nd_store_hint_next_key(e->store, &near[k % LOOK_AHEAD]);
         release_pending_op(e, o);
         e->clients->served = &o->to;
-        if (o->read) {
-            run_read(e, b, o);
-            continue;
-        }
         const vshard_request req = batch_request_of(e, b, o);
         e->reply.len = 0;
         e->reply.resp = o->to.resp;

@@ -22,9 +22,7 @@ static void resubmit_command(nd_engine *e, batch *b, const op *o)
 {
     group *g = vshard_group(e, o->vshard);
     const vshard_request req = batch_request_of(e, b, o);
-    if (o->read)
-        forward_reply_leadership_lost(e, &o->to);
-    else if (split_outdates_command(g, o->row, &o->to))
+    if (split_outdates_command(g, o->row, &o->to))
         split_refuse_outdated_command(e, g, &o->to);
     else
         submit_write(e, &req, find_client_origin(e, &o->to));
@@ -43,14 +41,10 @@ void batches_resubmit(nd_engine *e, batch *b)
 
 void refuse_batch(nd_engine *e, batch *b, const char *text)
 {
-    const group *g = &e->groups[b->group];
     for (uint32_t k = 0; k < b->n_ops; k++) {
         const op *o = &b->ops[k];
         release_pending_op(e, o);
-        if (!o->read || g->halted)
-            deliver_error(e, &o->to, o->read ? g->halted : text);
-        else
-            forward_reply_leadership_lost(e, &o->to);
+        deliver_error(e, &o->to, text);
     }
     txns_refuse_all_in_batch(e, b, text);
     batch_recycle(e, b);

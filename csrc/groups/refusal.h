@@ -15,7 +15,7 @@ void nd_engine_halt(nd_engine *e, uint32_t group, const char *text);
 void batches_requeue_for_leader(nd_engine *e, batch *b);
 /* Resubmits the batches' commands to the groups that now own their vShards, and releases the batches. */
 void batches_resubmit(nd_engine *e, batch *b);
-/* Fails the batch's writes with the error `text`. An older node's reads go back to it, unless the group is halted. */
+/* Fails the batch's writes with the error `text`. */
 void refuse_batch(nd_engine *e, batch *b, const char *text);
 /* Handles the proposed batches that can no longer commit, because an entry of this term is committed at this index. None
  * of their commands ran, so they may be retried on the new leader. */

@@ -10,7 +10,6 @@
 #include "groups/engines/vector_sets.h"
 #include "groups/vshard/follower_read.h"
 #include "groups/queues/forward.h"
-#include "groups/queues/older_nodes.h"
 #include "groups/queues/questions.h"
 #include "groups/vshard/noop_writes.h"
 #include "groups/rows/fence.h"
@@ -113,17 +112,6 @@ static void check_and_submit_write(nd_engine *e, const vshard_request *req, orig
     submit_write(e, req, from);
 }
 
-/* Returns false if the read follows no batch. `shared`: the group, if it needs a lease. */
-static bool queue_read_behind_batch(nd_engine *e, const group *shared, const vshard_request *req)
-{
-    batch *b = older_node_batch_before(e, req);
-    if (b && shared && !holds_leader_lease(shared))
-        forward_enqueue(e, vshard_group(e, req->vshard), req);
-    else if (b)
-        older_node_defer_read(e, b, req);
-    return b != NULL;
-}
-
 void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
 {
     const group *shared = replicated_group_of(e, req->vshard);
@@ -136,12 +124,10 @@ void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
     uint32_t locked =
         __builtin_expect(e->locked_n != 0, 0) ? locks_blocking_vshard(e, req->row, req->vshard) : ND_VSHARD_NONE;
     if (__builtin_expect(locked != ND_VSHARD_NONE, 0) &&
-        !locks_allow_command(e, req->row, req->vshard, req->argv, req->argc, req->to)) {
+        !locks_allow_command(e, req->row, req->vshard, req->argv, req->argc)) {
         locks_enqueue(e, locked, req);
         return;
     }
-    if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_queue_behind_earlier(e, req))
-        return;
     if (req->row->flags & ND_CMD_WRITE) {
         check_and_submit_write(e, req, from);
         return;
@@ -149,11 +135,9 @@ void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
     e->m->commands_read++;
     count_group_command(e, req->vshard);
     /* Only the queue's first command gets here while others wait, and the lease held when it left the queue. No row has
-     * changed since. If a second check failed, it would be queued again, behind an older node's later writes. */
+     * changed since, so it needs no second check. */
     if (shared && shared->away.first)
         shared = NULL;
-    if (may_be_from_older_node(e, req->to) && queue_read_behind_batch(e, shared, req))
-        return;
     if (__builtin_expect(req->row == e->vsim_row, 0) && vector_sets_query(e, shared, req, read_ms(e)))
         return;
     nd_reply *r = &e->reply;

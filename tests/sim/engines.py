@@ -215,7 +215,7 @@ class EngineProcess(Process):
         self.engine = engine = Engine(config, self._rows, table(), self._host.memory.metrics(self.worker + 1))
         for kind, text in native.error_reply_texts(shape.deadline_ms).items():
             engine.set_error_text(kind, text)
-        engine.level(levels.INDEPENDENT_REQUESTS - 1 if self.cluster.spec.cluster.is_upgrading else levels.OWN)
+        engine.level(levels.OLDEST if self.cluster.spec.cluster.is_upgrading else levels.OWN)
         engine.set_member_number(self.node)
         engine.share_maxmemory(self._host.memory)
         self._rings = NativeRingSet(self._host.memory, self.worker + 1, self._host.bells, 1 << 24)

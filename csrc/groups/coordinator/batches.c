@@ -147,14 +147,11 @@ static void conflict_set_add(batch_uses *u, const batch_member *m)
 {
     vshards_join(&u->vshards, &m->vshards);
     u->finds_keys |= m->finds_keys;
-    if (m->pipeline)
-        key_filter_add(&u->pipelines, (uint32_t)m->pipeline);
 }
 
 static bool conflicts_with(const batch_uses *u, const batch_member *m)
 {
-    return vshards_intersect(&u->vshards, &m->vshards) || (u->finds_keys && m->finds_keys) ||
-           (m->pipeline && key_filter_has(&u->pipelines, (uint32_t)m->pipeline));
+    return vshards_intersect(&u->vshards, &m->vshards) || (u->finds_keys && m->finds_keys);
 }
 
 /* ---- the queue ---- */
@@ -246,24 +243,13 @@ static bool fits_in_batch(const nd_engine *e, const txn_batch *b, const batch_me
     return (b->mixes && m->mixes) || (!b->has_unrelated && conflicts_with(&b->uses, m));
 }
 
-/* Whether the member waits for its own transfers or for something `slow`. If so, its pipeline becomes slow too. */
-static bool waits_for_slow_work(nd_engine *e, batch_uses *slow, batch_member *m)
+/* Whether the member waits for its own transfers or for something `slow`. */
+static bool waits_for_slow_work(nd_engine *e, const batch_uses *slow, batch_member *m)
 {
     if (!large_results_are_staging(m->large) && !conflicts_with(slow, m))
         return false;
-    if (m->pipeline)
-        key_filter_add(&slow->pipelines, (uint32_t)m->pipeline);
     batch_member_renew_deadline(e, m, false);
     return true;
-}
-
-/* Whether the member needs a vShard that is away. If so, its pipeline is blocked too. */
-static bool waits_for_outage(const nd_engine *e, batch_uses *blocked, const batch_member *m)
-{
-    const bool waits = vshards_intersect(&e->coordinator->queue.away, &m->vshards);
-    if (waits && m->pipeline)
-        key_filter_add(&blocked->pipelines, (uint32_t)m->pipeline);
-    return waits;
 }
 
 static bool is_logging_early_record(const dist_txn *s)
@@ -292,15 +278,14 @@ static batch_member **skip_blocked_members(batch_queue *q, const batch_uses *bus
 {
     blocked_members *front = &q->front;
     if (!front->last || front->takes_commands != takes_commands || front->busy.finds_keys != busy->finds_keys ||
-        memcmp(&front->busy.vshards, &busy->vshards, sizeof busy->vshards) != 0 ||
-        memcmp(&front->busy.pipelines, &busy->pipelines, sizeof busy->pipelines) != 0)
+        memcmp(&front->busy.vshards, &busy->vshards, sizeof busy->vshards) != 0)
         *front = (blocked_members){.busy = *busy, .blocked = *busy, .takes_commands = takes_commands};
     return front->last ? &front->last->next : &q->first;
 }
 
 /* Dequeues into `b` the first member that is not blocked, and the later ones that fit. A member is blocked by what is
  * `busy`, and by earlier members that are blocked; so it waits for a bounded number of batches. */
-static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slow, bool takes_scripts,
+static void dequeue_members(nd_engine *e, const batch_uses *busy, const batch_uses *slow, bool takes_scripts,
                             bool takes_commands, txn_batch *b)
 {
     batch_queue *q = &e->coordinator->queue;
@@ -313,7 +298,7 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
         prefetch_member(m->next);
         m->finds_keys = m->history && m->history->undeclared && !m->alone && !needs_unresponsive_group(e, m);
         m->mixes = may_join_unrelated_scripts(m);
-        if (waits_for_outage(e, &blocked, m) || waits_for_slow_work(e, &slow, m)) {
+        if (vshards_intersect(&q->away, &m->vshards) || waits_for_slow_work(e, slow, m)) {
             q->last = m;
             link = &m->next;
             continue;
@@ -813,7 +798,6 @@ static void check_stalled_batches(nd_engine *e)
 static void conflict_set_merge(batch_uses *to, const batch_uses *from)
 {
     vshards_join(&to->vshards, &from->vshards);
-    key_filter_join(&to->pipelines, &from->pipelines);
     to->finds_keys |= from->finds_keys;
 }
 
@@ -830,15 +814,13 @@ void txn_batches_start(nd_engine *e)
         const dist_txn *s = all->v[i];
         /* A committed batch blocks others only if some of its scripts ran out of time, and so must go first. */
         const bool blocks = s && s->batch && (is_acquiring_locks(s) || s->batch->left);
-        if (blocks && s->batch->stranded && nd_sequencer_is_releasing(all->sequencer, s->id))
-            key_filter_join(&busy.pipelines, &s->batch->uses.pipelines);
-        else if (blocks)
+        if (blocks && !(s->batch->stranded && nd_sequencer_is_releasing(all->sequencer, s->id)))
             conflict_set_merge(dist_txn_now(e) < s->batch->slow_until_ms ? &slow : &busy, &s->batch->uses);
         takes_commands &= !(s && s->batch && should_delay_unrelated_commands(e, s));
     }
     while (all->queue.first) {
         txn_batch taken = {0};
-        dequeue_members(e, &busy, slow, takes_scripts, takes_commands, &taken);
+        dequeue_members(e, &busy, &slow, takes_scripts, takes_commands, &taken);
         if (!taken.first)
             return;
         conflict_set_merge(&busy, &begin_batch(e, &taken)->uses);

@@ -192,7 +192,6 @@ static txn_request encode_script(nd_engine *e, const script_call *call, const nd
     ND_ASSERT(all);
     memcpy(all, argv, argc * sizeof *all);
     call_header header = call_header_of(argv);
-    header.client = call->client;
     header.found_n = found != NULL;
     call_header_put(head, &header);
     if (found)

@@ -6,7 +6,6 @@
 #include "clients/conn.h"
 #include "engine/entry.h"
 #include "groups/queues/lock_table.h"
-#include "groups/queues/older_nodes.h"
 #include "groups/rows/run.h"
 
 #define SCAN_ROWS 200
@@ -55,18 +54,6 @@ void cold_fetch_enqueue(nd_engine *e, const vshard_request *req)
         enqueue_command(e->colds, k, e->colds->number);
 }
 
-bool cold_fetch_queue_behind_earlier(nd_engine *e, const vshard_request *req)
-{
-    const deferred_cmd *before = older_node_command_on_key(e, e->colds->first, req);
-    if (!before)
-        return false;
-    const uint64_t until = before->until;
-    deferred_cmd *k = deferred_new(e, req);
-    if (k)
-        enqueue_command(e->colds, k, until);
-    return true;
-}
-
 /* ---- fetching, which Python drives ---- */
 
 void nd_engine_cold_set_cache_size(nd_engine *e, uint64_t bytes_max, uint32_t used)
@@ -112,10 +99,6 @@ void nd_engine_cold_resume(nd_engine *e, uint64_t number, const char *error)
         *end = k;
         end = &k->next;
     }
-    away *newer = malloc(e->groups_n * sizeof *newer);
-    ND_ASSERT(newer);
-    for (uint32_t i = 0; i < e->groups_n; i++)
-        newer[i] = older_nodes_set_newer_aside(e, &e->groups[i]);
     for (k = ready; k && !e->fatal; k = next) {
         next = k->next;
         if (!*error) {
@@ -126,9 +109,6 @@ void nd_engine_cold_resume(nd_engine *e, uint64_t number, const char *error)
             deliver_error(e, &k->req.to, error);
         deferred_drop(e, k);
     }
-    for (uint32_t i = 0; i < e->groups_n; i++)
-        older_nodes_restore_newer(&e->groups[i], &newer[i]);
-    free(newer);
 }
 
 /* ---- finding samples to move to object storage ---- */

@@ -52,7 +52,4 @@ static inline bool cold_fetch_may_be_needed(nd_engine *e, const nd_cmdrow *row, 
            nd_store_get(e->store, vshard, &argv[1], (int64_t)(e->stamp >> 16), false, &found) == 1 &&
            found.type == ND_TYPE_COLD;
 }
-/* Queues the command and returns true if it must follow one of an older node (queues/older_nodes.h).
- * Called only while some command is waiting. */
-bool cold_fetch_queue_behind_earlier(nd_engine *e, const vshard_request *req);
 #endif

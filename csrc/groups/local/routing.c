@@ -42,7 +42,7 @@ static void check_lock_conflict(const nd_engine *e, txn *t, const command *c)
         locks_blocking_vshard(e, e->exec_row, c->vshard) == ND_VSHARD_NONE)
         return;
     const bool passes = c->row == e->watch_row ? !locks_block_watched_key(e, c->vshard, &c->argv[1])
-                                               : locks_allow_command(e, c->row, c->vshard, c->argv, c->argc, &t->to);
+                                               : locks_allow_command(e, c->row, c->vshard, c->argv, c->argc);
     if (!passes)
         t->locked = c->vshard;
 }

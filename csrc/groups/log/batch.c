@@ -44,7 +44,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
     if (b) {
         e->pool = b->next;
         e->pool_n--;
-        e->pool_bytes -= b->entry.cap + b->trailer.cap + b->reads.cap;
+        e->pool_bytes -= b->entry.cap + b->trailer.cap;
     } else {
         b = calloc(1, sizeof *b);
         ND_ASSERT(b);
@@ -60,7 +60,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
     b->txns = NULL;
     b->beside = NULL;
     b->level = 1;
-    b->reads.len = b->trailer.len = 0;
+    b->trailer.len = 0;
     b->opened_us = e->now_us;
     b->start_ms = (uint32_t)progress_now_ms(e);
     b->entry.len = 0;
@@ -73,7 +73,6 @@ static void batch_free(batch *b)
 {
     free(b->entry.p);
     free(b->trailer.p);
-    free(b->reads.p);
     free(b->ops);
     free(b);
 }
@@ -81,14 +80,13 @@ static void batch_free(batch *b)
 void batch_recycle(nd_engine *e, batch *b)
 {
     e->gathered_bytes -= b->entry.len - ENTRY_HEADER + b->grows;
-    e->deferred_bytes -= b->reads.len;
     if (__builtin_expect(b->splits, 0))
         resume_group_after_split(e, &e->groups[b->group]);
     if (b->index) {
         e->groups[b->group].moved_ms = progress_now_ms(e);
         log_tail_adopt_buffer(e, &e->groups[b->group], b);
     }
-    size_t held = b->entry.cap + b->trailer.cap + b->reads.cap;
+    size_t held = b->entry.cap + b->trailer.cap;
     if (e->pool_n >= POOL_MAX || e->pool_bytes + held > e->cfg.gather_bytes_max / 2) {
         batch_free(b);
         return;
@@ -121,7 +119,7 @@ void batches_free(nd_engine *e)
     free_batch_list(e->pool);
 }
 
-op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origin *from)
+static op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origin *from)
 {
     if (b->n_ops == b->cap_ops) {
         b->cap_ops = b->cap_ops ? b->cap_ops * 2 : 64;
@@ -133,11 +131,8 @@ op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origin *from
     e->pending++;
     if (o->row == e->lock_row)
         e->unapplied_locks[o->vshard]++;
-    if (from) {
+    if (from)
         from->pending++;
-        from->vshards |= 1ull << (req->vshard & 63);
-        from->last_batch = b->number > from->last_batch ? b->number : from->last_batch;
-    }
     return o;
 }
 
@@ -273,7 +268,7 @@ void release_pending_op(nd_engine *e, const op *o)
         return;
     origin *from = find_client_origin(e, &o->to);
     if (from && from->pending && --from->pending == 0) {
-        from->vshards = from->promised = from->planned_ns = 0;
+        from->promised = from->planned_ns = 0;
         if (o->to.src != SRC_LOCAL && !(o->to.src & SRC_REMOTE))
             window_reopen(e, o->to.src - 1u, o->to.conn, from);
     }
@@ -318,7 +313,7 @@ static uint8_t *insert_after_header(batch *b, size_t size)
     memmove(p + size, p, b->entry.len - ENTRY_HEADER);
     b->entry.len += size;
     for (uint32_t i = 0; i < b->n_ops; i++)
-        b->ops[i].offset += b->ops[i].read ? 0 : (uint32_t)size;
+        b->ops[i].offset += (uint32_t)size;
     return p;
 }
 

@@ -13,12 +13,10 @@
 
 typedef struct op {
     dest to;
-    bool read;       /* a read that waits for earlier writes (queues/older_nodes.h); its arguments are in batch.reads */
     bool is_counted; /* it counts in its origin's `pending`, as the steps of a transaction do not */
     uint16_t vshard;
     uint32_t offset;
     const nd_cmdrow *row;
-    uint64_t arrival_stamp; /* of a read; this replica had the lease then */
 } op;
 
 struct batch {
@@ -29,7 +27,6 @@ struct batch {
     uint32_t before; /* 1 if the entry starts with an inserted time-setting command (nd.time), otherwise 0 */
     bytes entry;     /* the encoded log entry: header and commands */
     bytes trailer;   /* its items, until the entry is complete (trailer.h) */
-    bytes reads;
     op *ops;
     uint32_t n_ops, cap_ops;
     uint32_t commands;
@@ -40,7 +37,7 @@ struct batch {
     bool needs_space;
     bool splits; /* the batch's only command is nd.split, which splits the group (split.h) */
     /* The remaining fields are for transactions (txn.h), and are 0 in other batches. */
-    bool is_part;                /* holds this group's transactions; `ops` has only reads; never in group.sealed */
+    bool is_part;                /* holds this group's transactions; `ops` is empty; never in group.sealed */
     bool joined;                 /* part of a multi-group transaction, whose batches the log must accept all or none */
     uint32_t done;               /* number of the batch's commands that have run so far */
     uint32_t place;              /* the batch's position among the records of its log append */
@@ -83,9 +80,8 @@ void release_pending_op(nd_engine *e, const op *o);
 /* Returns the request of one of the batch's operations. Its arguments are in e->argv. */
 static inline vshard_request batch_request_of(nd_engine *e, const batch *b, const op *o)
 {
-    const bytes *from = o->read ? &b->reads : &b->entry;
     size_t at = o->offset + 4;
-    const uint32_t argc = decode_args(e, from->p, from->len, &at);
+    const uint32_t argc = decode_args(e, b->entry.p, b->entry.len, &at);
     ND_ASSERT(argc);
     return (vshard_request){o->row, o->vshard, argc, e->argv, &o->to};
 }
@@ -100,6 +96,4 @@ void seal_open_batch(group *g);
 bool group_has_batch_up_to(const group *g, uint64_t number);
 /* Returns the tag under which replicas keep the results of a transaction's slice for this vShard. */
 uint64_t slice_receipt_tag(const nd_arg *tx, uint32_t vshard);
-/* Adds a request that awaits the batch's commit. The caller encodes it. `from` may be NULL. */
-op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origin *from);
 #endif

@@ -22,7 +22,6 @@
 #include "groups/log/batch.h"
 #include "groups/queues/deferred.h"
 #include "groups/queues/forward_queue.h"
-#include "groups/queues/older_nodes.h"
 #include "groups/queues/questions.h"
 #include "groups/requests/request.h"
 #include "groups/rows/run.h"
@@ -311,7 +310,7 @@ void forward_dispatch(nd_engine *e, group *g)
     if (a->has_unasked)
         queue_questions(e, a);
     remote *r = a->unsent && !g->leads ? next_hop(e, g) : NULL;
-    if (g->leads && !a->declined && !older_nodes_await_proposal(e, g))
+    if (g->leads && !a->declined)
         submit_queued_locally(e, g);
     else if (r)
         send_queued_commands(e, g, r);

@@ -5,7 +5,6 @@
 #include "groups/log/batch.h"
 #include "groups/log/receipts.h"
 #include "groups/queues/forward_queue.h"
-#include "groups/queues/older_nodes.h"
 #include "groups/rows/disk_damage.h"
 #include "groups/upcalls.h"
 
@@ -181,7 +180,7 @@ static uint64_t command_moved_ms(nd_engine *e, const group *g, const forward_cmd
         const bool follows = (int32_t)(k->id - r->answered_id) > 0;
         return follows && r->answered_ms > r->moved_ms ? r->answered_ms : r->moved_ms;
     }
-    return older_nodes_await_proposal(e, g) ? batches_moved_ms(e, g) : remotes_moved_ms(e, g->first, g->away.moved_ms);
+    return remotes_moved_ms(e, g->first, g->away.moved_ms);
 }
 
 static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)

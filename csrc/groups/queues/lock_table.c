@@ -4,7 +4,6 @@
 #include "base/clock.h"
 #include "clients/progress.h"
 #include "engine/disturb.h"
-#include "groups/queues/older_nodes.h"
 
 void locks_init(nd_engine *e)
 {
@@ -152,13 +151,9 @@ bool may_propose_deletes(nd_engine *e, uint32_t vshard)
            nd_store_fence_state(e->store, vshard) == ND_FENCE_OPEN;
 }
 
-bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                         const dest *to)
+bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
-    const vshard_lock *v = &e->locks->v[vshard];
-    if (lock_keys_conflict(&v->covered, row, argv, argc))
-        return false;
-    return !older_node_has_lock_waiter(e, v->first, to);
+    return !lock_keys_conflict(&e->locks->v[vshard].covered, row, argv, argc);
 }
 
 bool locks_block_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key)
@@ -253,14 +248,11 @@ void locks_resume_waiting(nd_engine *e)
     locks *k = e->locks;
     for (uint32_t i = 0; i < k->ended.n && !e->fatal; i++) { /* the list may grow during the loop */
         vshard_lock *v = &k->v[k->ended.v[i]];
-        group *g = vshard_group(e, k->ended.v[i]);
-        const away newer = older_nodes_set_newer_aside(e, g);
         k->serves = true;
         v->moved_ms = progress_now_ms(e);
         while (v->first && v->state == STATE_UNLOCKED && !e->fatal)
             resume_waiting_commands(e, dequeue_first(e, v));
         k->serves = false;
-        older_nodes_restore_newer(g, &newer);
     }
     k->ended.n = 0;
 }
@@ -269,15 +261,11 @@ void locks_resume_waiting(nd_engine *e)
 
 void locks_forward_waiting(nd_engine *e, group *g)
 {
-    if (!e->locked_n)
-        return;
-    const away newer = older_nodes_set_newer_aside(e, g);
     for (uint32_t v = g->first; v <= g->last && e->locked_n && !e->fatal; v++)
         while (e->locks->v[v].first && !e->fatal) {
             e->went_on = true;
             resume_waiting_commands(e, dequeue_first(e, &e->locks->v[v]));
         }
-    older_nodes_restore_newer(g, &newer);
 }
 
 /* Clears the group's in-memory locks, which date from an earlier Raft term. */

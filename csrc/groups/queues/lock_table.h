@@ -82,9 +82,8 @@ bool locks_hold_vshard(const nd_engine *e, uint32_t vshard);
 /* Returns the vShard whose lock the command must wait for, or ND_VSHARD_NONE. Call only while e->locked_n is not 0. */
 uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard);
 /* Whether a command that locks_blocking_vshard stops may run all the same: its keys do not conflict with those of the
- * lock, and it follows no command of an older node (older_nodes.h). `to` may be NULL. */
-bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                         const dest *to);
+ * lock. */
+bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Queues a command until locked_vshard is unlocked, or replies with an error if it cannot be queued. */
 void locks_enqueue(nd_engine *e, uint32_t locked_vshard, const vshard_request *req);
 /* Increments the vShard's change counters when its write fence on a mirror changes, so that optimistic reads and cached

@@ -10,7 +10,7 @@
 #define CALL_FIXED 4
 
 #define CALL_READS_ONLY 1  /* EVAL_RO and the other read-only variants */
-#define CALL_FIRST 2       /* the client has no earlier command outstanding; only older nodes omit it */
+#define CALL_FIRST 2       /* the client has no earlier command outstanding; always set */
 #define CALL_UNKNOWN 4     /* the hash or function name is unknown, so there is no script text */
 #define CALL_FUNCTION 8    /* calls a library function (FCALL) */
 #define CALL_LISTS 16      /* prefetched KEYS, SCAN and DBSIZE results (keyspace.h) follow the arguments */
@@ -22,7 +22,7 @@ typedef struct call_header { /* its encoding is its layout in memory */
     uint32_t keys_n;
     uint8_t db, flags;
     uint16_t found_n; /* undeclared keys after the arguments */
-    uint32_t client;  /* an older node's number for the connection (queues/older_nodes.h), or 0 */
+    uint32_t unused;  /* always 0 */
 } call_header;
 
 _Static_assert(sizeof(call_header) == CALL_HEAD_BYTES, "the header travels between nodes");

@@ -85,7 +85,6 @@ const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_
                           .flags = header.flags & ~CALL_LISTS,
                           .keys_n = header.keys_n,
                           .argc = argc - CALL_FIXED - call_extra_arguments(&header),
-                          .client = header.client,
                           .argv = argv + CALL_FIXED};
     if (header.flags & CALL_LISTS)
         call->lists = call->argv[call->argc];

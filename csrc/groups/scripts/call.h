@@ -16,7 +16,6 @@ typedef struct script_call {
     nd_acl_user *user; /* each command is checked against this user's ACL rules; NULL allows all */
     uint8_t db, flags;
     uint32_t keys_n, argc; /* argc counts the keys and the other arguments */
-    uint32_t client;       /* call_header.client, if the call was decoded */
     const nd_arg *argv;
     nd_arg lists; /* prefetched replies to KEYS, SCAN and DBSIZE (keyspace.h) */
 } script_call;

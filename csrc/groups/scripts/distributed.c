@@ -112,8 +112,6 @@ void distributed_submit_script(nd_engine *e, const nd_arg *argv, uint32_t argc, 
         bytes_add(&job->found, found->ptr, found->len);
     }
     job->mixes_left = job->found.p ? 0 : MIXED_BATCHES_MAX;
-    if (call.client)
-        job->pipeline = nd_mix64((uint64_t)(to->src & SRC_REMOTE ? to->src : SRC_LOCAL) << 32 | call.client);
     enqueue_job(e, job);
 }
 

@@ -108,7 +108,7 @@ static nd_called check_key_access(nd_engine *e, const nd_cmdrow *row, const nd_a
     *several = false;
     for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++) {
         uint32_t of_key = nd_vshard_of_key(&argv[k]);
-        if (is_vshard_locked(e, of_key) && !locks_allow_command(e, row, of_key, argv, argc, e->clients->served))
+        if (is_vshard_locked(e, of_key) && !locks_allow_command(e, row, of_key, argv, argc))
             return stop_at_vshard(e, SPECULATE_LOCKED, of_key);
         nd_called may = check_vshard_access(e, of_key, &argv[k], error);
         if (may != ND_CALL_DONE)

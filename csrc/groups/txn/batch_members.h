@@ -37,7 +37,6 @@ typedef struct batch_member { /* a client's transaction or script */
     bool watch_failed;              /* the locks of its batch of scripts have found a watched key changed */
     bool deferred; /* it is left to the next batch, because an earlier script may write a key that it watches */
     uint32_t operations_max;     /* where a run of this merged pipeline has stopped, or 0 */
-    uint64_t pipeline;           /* a hash of the connection, if the order of its scripts must be kept; else 0 */
     size_t allocated;            /* its size in the slab */
     size_t held_bytes;           /* the member's part of e->gathered_bytes */
     bytes reply;                 /* the reply to a move or script, or to a member that its batch has rejected */

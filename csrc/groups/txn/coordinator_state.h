@@ -20,7 +20,6 @@ struct dist_txn;
 
 typedef struct batch_uses { /* what makes a later member wait for some earlier ones */
     vshard_bits vshards;
-    key_filter pipelines;
     bool finds_keys;
 } batch_uses;
 

@@ -299,7 +299,7 @@ static bool reads_bypass_lock(nd_engine *e, uint32_t vshard, const nd_arg *reads
 {
     command c;
     for (size_t at = 0; next_command(e, &(txn_request){.commands = *reads}, &at, &c);)
-        if (!locks_allow_command(e, c.row, vshard, c.argv, c.argc, NULL))
+        if (!locks_allow_command(e, c.row, vshard, c.argv, c.argc))
             return false;
     return true;
 }
@@ -410,7 +410,7 @@ static bool can_read_at_once(const nd_engine *e, const command *c)
     if (e->shared_n || !vshard_group(e, c->vshard)->mine || halted_vshard_error(e, c->vshard))
         return false;
     return !e->locked_n || !blocks_commands(e, c->vshard) ||
-           locks_allow_command(e, c->row, c->vshard, c->argv, c->argc, NULL);
+           locks_allow_command(e, c->row, c->vshard, c->argv, c->argc);
 }
 
 /* Serves `nd.readkeys how reads`, an optimistic read of any vShards of this worker (reads.h). Each command reads the one

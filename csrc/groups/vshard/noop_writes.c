@@ -4,7 +4,6 @@
 #include "channels/notify.h"
 #include "clients/clients.h"
 #include "commands/series/cold.h"
-#include "groups/queues/older_nodes.h"
 #include "groups/rows/run.h"
 
 /* Flags of commands that go to the log even if they change no key, because they have other effects. ONCE, the
@@ -45,7 +44,7 @@ bool noop_try_without_logging(nd_engine *e, const vshard_request *req)
     const int64_t now_ms = (int64_t)(e->stamp >> 16);
     const group *g = replicated_group_of(e, req->vshard);
     const bool tells = e->notify->classes != 0;
-    if ((req->row->flags & LOGGED_ALWAYS) || older_node_batch_before(e, req))
+    if (req->row->flags & LOGGED_ALWAYS)
         return false;
     if (tells)
         notify_before_write(e, req->row, req->vshard, req->argv, req->argc, now_ms);
