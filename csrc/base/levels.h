@@ -2,9 +2,6 @@
  * `python -m tools.docs` generates it from nodedb_node/membership/levels.py. */
 #ifndef ND_LEVELS_H
 #define ND_LEVELS_H
-#define ND_LEVEL_DATABASES 3
-#define ND_LEVEL_REDIS_8_OPTIONS 7
-#define ND_LEVEL_VECTOR_SETS 7
 #define ND_LEVEL_REPLY_PARTS 7
 #define ND_LEVEL_REPAIRS 8
 #define ND_LEVEL_LONG_OFFSETS 8

@@ -181,7 +181,6 @@ int nd_cmdtab_add(nd_cmdtab *t, const char *name, uint16_t id, int16_t arity, ui
                        .key_step = key_step,
                        .flags = flags,
                        .fn = function,
-                       .forms = nd_cmd_find_new_option_detector(fn),
                        .key_written = {flags & ND_CMD_WRITE, flags & ND_CMD_WRITE},
                        .level = 1,
                        .number = (uint16_t)(t->count - 1)};

@@ -68,7 +68,7 @@
 #define ND_TRAIT_SELECTS_DB 4194304
 
 #define ND_CMD_IDS_MAX 1024
-/* The highest apply level that this version knows. An entry's header has the highest level of its commands. The level
+/* The highest apply level that this version knows. An entry's header has the cluster's level in use. The level
  * rises with each change that older versions would misread: see nodedb_node/membership/levels.py. */
 #define ND_APPLY_LEVEL 15
 #define ND_ACL_READ 1 /* the access of a command to a key, as access rules see it */
@@ -120,8 +120,6 @@ void nd_cmdtab_set_keyspace_event(nd_cmdtab *t, uint16_t id, uint32_t class, uin
 
 typedef struct nd_cmd nd_cmd;
 typedef void (*nd_cmd_fn)(nd_cmd *c);
-/* Returns the apply level that the arguments need (argc > 3), or 0 if the command's own level is enough. */
-typedef uint8_t (*nd_cmd_forms)(const nd_arg *argv, uint32_t argc);
 
 typedef struct nd_cmdrow {
     char name[32];
@@ -129,7 +127,6 @@ typedef struct nd_cmdrow {
     int16_t arity, key_first, key_last, key_step;
     uint32_t flags;
     nd_cmd_fn fn;
-    nd_cmd_forms forms;    /* NULL if no option needs a higher level than the command */
     uint8_t key_access[2]; /* for the first key, and for the others */
     bool key_written[2];   /* for the first key, and for the others */
     uint8_t level;
@@ -232,14 +229,6 @@ static inline bool nd_cmdrow_args_divide_among_keys(const nd_cmdrow *row, uint32
 void nd_cmdtab_unknown_command_error(const nd_cmdtab *t, const nd_arg *argv, uint32_t argc,
                                      char text[ND_CMD_ERROR_BYTES]);
 void nd_cmdrow_wrong_arity(const nd_cmdrow *row, char text[ND_CMD_ERROR_BYTES]);
-/* Returns the function that detects a command's newer options, or NULL. `function` names the command's C function. */
-nd_cmd_forms nd_cmd_find_new_option_detector(const char *function);
-/* Returns the apply level that the command needs with these arguments. The arity must be valid. */
-static inline uint8_t nd_cmdrow_min_apply_level(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
-{
-    const uint8_t newer = __builtin_expect(argc > 3 && row->forms, 0) ? row->forms(argv, argc) : 0;
-    return newer > row->level ? newer : row->level;
-}
 static inline bool nd_cmdrow_arity_fits(const nd_cmdrow *row, uint32_t argc)
 {
     return row->arity >= 0 ? argc == (uint32_t)row->arity : argc >= (uint32_t)-row->arity;

@@ -331,7 +331,7 @@ static inline const nd_cmdrow *check_command(nd_engine *e, conn *c, const nd_arg
         reply_wrong_arity(e, c, row);
         return NULL;
     }
-    if (__builtin_expect(nd_cmdrow_min_apply_level(row, argv, argc) > e->level, 0)) {
+    if (__builtin_expect(row->level > e->level, 0)) {
         conn_reply_text(e, c, e->texts[ND_TEXT_NEWER]);
         return NULL;
     }

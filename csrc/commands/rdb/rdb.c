@@ -90,11 +90,6 @@ uint32_t nd_rdb_row_type(uint32_t type)
     return type < sizeof kinds ? kinds[type] : 0;
 }
 
-uint8_t nd_rdb_required_apply_level(uint32_t type)
-{
-    return type < SET_LISTPACK && type != RDB_MODULE && type != STREAM && type != STREAM_2 ? 3 : 6;
-}
-
 /* ---- reading bytes; after one failed read, all later ones fail ---- */
 
 typedef struct reader {

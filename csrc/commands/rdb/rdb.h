@@ -13,8 +13,6 @@
 #define ND_RDB_VERSION 10 /* the version that is written, so that Redis 7.0 reads it */
 /* Returns the row type (ND_TYPE_*) for an RDB type byte, or 0 if it is unsupported. */
 uint32_t nd_rdb_row_type(uint32_t type);
-/* Returns the lowest apply level (cmd.h) that supports values of this type. */
-uint8_t nd_rdb_required_apply_level(uint32_t type);
 /* Describes a type of Redis that cannot be read, as in "an array"; NULL for all other bytes. */
 const char *nd_rdb_unsupported_type_name(uint32_t type);
 /* Whether values of this version of the format can be read. */

@@ -300,8 +300,7 @@ static uint32_t add_commands_to_batches(nd_engine *e, txn_append *a, const txn *
     command c;
     uint32_t n = 0;
     const txn_request what = txn_commands_to_log(t);
-    /* An entry gets at least the cluster's apply level, so at the highest one, no command has to be looked at. */
-    if (what.is_run && ((t->all_flags & ND_CMD_WRITE) || t->to.tag) && e->level == ND_APPLY_LEVEL) {
+    if (what.is_run && ((t->all_flags & ND_CMD_WRITE) || t->to.tag)) {
         const uint32_t vshard = get16(what.commands.ptr + 2);
         batch *b = group_batch_of(e, a, vshard);
         write_set_add_vshard(&a->written, vshard);
@@ -314,7 +313,7 @@ static uint32_t add_commands_to_batches(nd_engine *e, txn_append *a, const txn *
             continue;
         if (c.row->flags & ND_CMD_WRITE)
             write_set_add(&a->written, c.row, c.vshard, c.argv, c.argc);
-        batch_add(e, group_batch_of(e, a, c.vshard), c.row, c.vshard, c.argv, c.argc);
+        batch_add(group_batch_of(e, a, c.vshard), c.row, c.vshard, c.argv, c.argc);
         n++;
     }
     return n;

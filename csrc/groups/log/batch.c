@@ -3,8 +3,8 @@
  * Entry (little-endian, unaligned):
  *
  *   offset size
- *        0    2  apply level (log format version): the highest that the commands need. From cluster level 8 on, it is
- *                at least the cluster's level (cmd.h). A release that does not know the level halts the group.
+ *        0    2  apply level (log format version): the cluster's (cmd.h), or below level 8 the highest that the
+ *                commands need. A release that does not know the level halts the group.
  *        2    2  flags: 1 = the entry splits the group (split.h); 2 = a trailer follows the commands (trailer.h)
  *        4    4  number of commands
  *        8    8  stamp: hybrid logical clock, milliseconds << 16 | logical; increases with each entry of a group
@@ -18,8 +18,6 @@
  *        8       arguments: u32 length, bytes
  */
 #include "groups/log/batch.h"
-
-#include "base/database.h"
 
 #include <errno.h>
 #include <string.h>
@@ -59,7 +57,6 @@ batch *batch_new(nd_engine *e, uint32_t number)
     b->needs_space = b->is_part = b->joined = b->splits = false;
     b->txns = NULL;
     b->beside = NULL;
-    b->level = 1;
     b->trailer.len = 0;
     b->opened_us = e->now_us;
     b->start_ms = (uint32_t)progress_now_ms(e);
@@ -136,51 +133,9 @@ static op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origi
     return o;
 }
 
-/* Whether a key of the command has the reserved prefix that encodes its database number (SELECT). Releases from before
- * multiple databases must not apply the command: they would not strip the prefix from the keys that SORT names. */
-static bool has_database_prefix(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
-{
-    return (argc > 1 && nd_key_is_reserved(argv[1].ptr, argv[1].len)) ||
-           ((row->flags & ND_CMD_TO_DB) && argc > 2 && nd_key_is_reserved(argv[2].ptr, argv[2].len));
-}
-
-/* Returns the highest apply level (log format version) needed by the commands that a distributed transaction runs on
- * one vShard, and at least `level`. */
-static uint8_t slice_apply_level(const nd_engine *e, const nd_arg *commands, uint8_t level)
-{
-    for (size_t at = 0; commands->len - at >= COMMAND_HEADER;) {
-        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
-        const uint32_t argc = get32(commands->ptr + at + 4);
-        nd_arg *argv = args_decode(commands->ptr + at + COMMAND_HEADER, argc);
-        at += logged_command_size(argv, argc);
-        const uint8_t wanted = row ? nd_cmdrow_min_apply_level(row, argv, argc) : 0;
-        level = wanted > level ? wanted : level;
-        free(argv);
-    }
-    return level;
-}
-
-/* Raises the batch's apply level (log format version) to the level that the command needs. For ONCE, the exactly-once
- * wrapper, the wrapped command counts too. */
-static void raise_apply_level(const nd_engine *e, batch *b, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
-{
-    uint32_t at = 0;
-    if (e->level == ND_APPLY_LEVEL) /* the entry gets that level anyway */
-        return;
-    const nd_cmdrow *inner = row->flags & ND_CMD_ONCE ? nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at) : row;
-    uint8_t wanted = inner ? nd_cmdrow_min_apply_level(inner, argv + at, argc - at) : 0;
-    uint8_t level = wanted > row->level ? wanted : row->level;
-    if (row == e->slice_row)
-        level = slice_apply_level(e, &argv[2], level);
-    if (inner && level < ND_LEVEL_DATABASES && __builtin_expect(has_database_prefix(inner, argv + at, argc - at), 0))
-        level = ND_LEVEL_DATABASES;
-    b->level = level > b->level ? level : b->level;
-}
-
-void batch_add(nd_engine *e, batch *b, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+void batch_add(batch *b, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     log_encode(&b->entry, row->id, (uint16_t)vshard, argv, argc);
-    raise_apply_level(e, b, row, argv, argc);
     b->commands++;
 }
 
@@ -249,7 +204,6 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
     /* A distributed transaction cannot fail for a full disk once it commits, so its lock request is checked instead. */
     b->needs_space |=
         req->row->flags & ND_CMD_DENYOOM || (req->row == e->lock_row && lock_request_needs_storage(&req->argv[2]));
-    raise_apply_level(e, b, req->row, req->argv, req->argc);
     uint64_t grows = req->row->flags & (ND_CMD_GROWS | ND_CMD_ONCE)
                          ? estimate_row_growth(e, req->row, req->vshard, req->argv, req->argc)
                          : 0;
@@ -281,7 +235,7 @@ void batch_queue_split(nd_engine *e, group *g, const nd_arg argv[2])
     if (g->open)
         seal_open_batch(g);
     batch *b = open_batch(e, g, (uint32_t)(g - e->groups), 0);
-    batch_add(e, b, e->split_row, g->first, argv, 2);
+    batch_add(b, e->split_row, g->first, argv, 2);
     e->gathered_bytes += b->entry.len - ENTRY_HEADER;
     b->splits = true;
     seal_open_batch(g);
@@ -333,7 +287,6 @@ static void entry_time_set_expiry_clock(nd_engine *e, batch *b, uint64_t stamp)
     memcpy(insert_after_header(b, command.len), command.p, command.len);
     e->gathered_bytes += command.len;
     free(command.p);
-    b->level = e->time_row->level > b->level ? e->time_row->level : b->level;
     b->commands++;
     b->before = 1;
     b->now_ms = e->seal_ms;
@@ -345,10 +298,7 @@ static void finalize_log_entry(nd_engine *e, batch *b, uint64_t stamp, uint64_t 
     stamp = stamp > g->stamp ? stamp : g->stamp + 1;
     g->stamp = stamp;
     entry_time_set_expiry_clock(e, b, stamp);
-    /* Use at least the cluster's log format version, because the version that a write needs can depend on the stored
-     * value, as for RENAME of a graph. */
-    if (e->level >= ND_LEVEL_LONG_OFFSETS && b->level < e->level)
-        b->level = (uint8_t)e->level;
+    b->level = (uint8_t)e->level;
     uint8_t *p = b->entry.p;
     put16(p, b->level);
     put16(p + 2, b->splits ? ND_ENTRY_SPLITS : 0);

@@ -32,7 +32,7 @@ struct batch {
     uint32_t commands;
     uint32_t group;
     uint32_t start_ms; /* start of its commands' deadline (clients/progress.h) */
-    uint8_t level;     /* the highest apply level (log format version) that the batch's commands need */
+    uint8_t level;     /* the entry's apply level (log format version), once it is proposed */
     uint64_t grows;    /* estimated bytes that the writes add to rows; counts towards the limit on pending writes */
     bool needs_space;
     bool splits; /* the batch's only command is nd.split, which splits the group (split.h) */
@@ -56,7 +56,7 @@ static inline uint16_t vshard_for_log_entry(const nd_cmdrow *row, uint32_t vshar
 void submit_write(nd_engine *e, const vshard_request *req, origin *from);
 batch *batch_new(nd_engine *e, uint32_t number);
 /* Appends a command to the batch's log entry, but not to b->ops, so that no client gets a reply for it. */
-void batch_add(nd_engine *e, batch *b, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+void batch_add(batch *b, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Writes the entry header of the batch e->rec_batches[i], and fills e->recs[i] with the batch's log record. */
 void batch_build_log_record(nd_engine *e, uint32_t i, uint64_t stamp, uint64_t seed);
 /* Queues a log entry that holds only the split command, behind the writes that the group has collected so far. */

@@ -63,7 +63,7 @@ static const char *call_refusal(const nd_engine *e, const nd_cmdrow *row, const 
         return "ERR Unknown Redis command called from script";
     if (!nd_cmdrow_arity_fits(row, argc))
         return "ERR Wrong number of args calling Redis command from script";
-    if (nd_cmdrow_min_apply_level(row, argv, argc) > e->level)
+    if (row->level > e->level)
         return e->texts[ND_TEXT_NEWER];
     int verdict = call->user ? acl_check_command(call->user, row, argv, argc, &at) : ND_ACL_OK;
     if (verdict == ND_ACL_DENIED_COMMAND)
