@@ -160,7 +160,7 @@ void nd_engine_subscribe_changes(nd_engine *e, const uint32_t *replicated, uint3
         if (g && (g->halted || !g->applied || !is_replicated[group_number_of_vshard(e, v)]))
             vshard_set_add(&uncovered, v);
     }
-    for (uint32_t i = 0; i < e->remotes_n && e->level >= ND_LEVEL_REMOTE_TRACKING; i++)
+    for (uint32_t i = 0; i < e->remotes_n; i++)
         if (e->remotes[i].up)
             subscribe(e, i, &uncovered);
     if (has_vshards_missing_from(&uncovered, &(vshard_set){0}))

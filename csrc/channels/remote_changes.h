@@ -5,7 +5,7 @@
  *
  * Messages may be dropped, so the subscriber renews twice a second, and the leader confirms which of the vShards it leads and how many
  * messages it has sent. Whenever a change may have been missed, clients are told to flush their caches: when the count differs, when a
- * vShard is newly confirmed, and at every tick while one is not confirmed. A cluster below ND_LEVEL_REMOTE_TRACKING confirms none.
+ * vShard is newly confirmed, and at every tick while one is not confirmed.
  */
 #ifndef ND_REMOTE_CHANGES_H
 #define ND_REMOTE_CHANGES_H

@@ -180,7 +180,7 @@ struct nd_cmd {
     uint8_t lacks; /* the command needs archived parts that are not cached, and had no effect */
     size_t parts_bytes;     /* size of the archived parts that the command needs */
     struct nd_cold *cold;   /* the cache of archived parts, or NULL */
-    bool *all_indexed;      /* by vShard: the label index is known to list all series; NULL below ND_LEVEL_UNLABELLED */
+    bool *all_indexed;      /* by vShard: the label index is known to list all series; may be NULL */
     const nd_reach *reach;  /* NULL, except in some private stores */
     struct nd_guard *guard; /* checks the collections that it opens (store/coll.h); may be NULL */
     nd_waits *waits;        /* if set, the command only reports what it waits for (cmd_waits, typed.h) */

@@ -277,12 +277,6 @@ struct nd_engine {
     client_inbox inboxes[2][ND_WORKERS_MAX]; /* plain and TLS, by worker (turn/handoff.h) */
 };
 
-/* Whether transactions may span workers and groups, which all versions in the cluster must support. */
-static inline bool distributed_txns_enabled(const nd_engine *e)
-{
-    return e->spread_row && e->spread_row->level <= e->level;
-}
-
 void address_text(const void *from, char *to, size_t n); /* writes "" if the address is unknown */
 /* Queues an event for the log. Returns NULL if the queue is full. */
 nd_event *nd_engine_log_event(nd_engine *e, uint32_t kind, uint32_t about, uint64_t value, const char *text);

@@ -30,7 +30,7 @@ static bool is_consistent_split(const nd_engine *e, uint32_t child, uint32_t fir
 
 int nd_engine_split_propose(nd_engine *e, uint32_t child, uint32_t first)
 {
-    if (!is_consistent_split(e, child, first) || e->groups[child].mine || e->level < e->split_row->level)
+    if (!is_consistent_split(e, child, first) || e->groups[child].mine)
         return 0;
     group *g = vshard_group(e, first);
     if (g->splitting || g->halted || g->damaged || (g->shared && !holds_leader_lease(g)))

@@ -16,8 +16,7 @@ struct undivided_request {
 
 static bool may_divide(nd_engine *e, const txn_request *request, bool writes)
 {
-    if (!writes || e->level < ND_LEVEL_DIVIDED_REQUESTS ||
-        request->commands.len + request->watches.len > DIVIDED_BYTES_MAX)
+    if (!writes || request->commands.len + request->watches.len > DIVIDED_BYTES_MAX)
         return false;
     const txn_shape shape = txn_shape_of(e, request, writes);
     return txn_sender_may_divide(&shape);

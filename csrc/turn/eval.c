@@ -62,11 +62,9 @@ static const char *parse_key_count(const nd_arg *argv, uint32_t argc, bool funct
 }
 
 /* Checks the keys as the client named them. They get their database prefix only when the script uses them. */
-static const char *check_keys(const nd_engine *e, const nd_arg *keys, uint32_t n)
+static const char *check_keys(const nd_arg *keys, uint32_t n)
 {
     for (uint32_t i = 0; i < n; i++) {
-        if (!may_be_key(&keys[i]) && e->level < ND_LEVEL_DATA_IN_KEYS)
-            return e->texts[ND_TEXT_KEY_TOO_LONG];
         if (nd_key_is_reserved(keys[i].ptr, keys[i].len))
             return ND_ONCE_OWNS_TEXT;
     }
@@ -139,7 +137,7 @@ static bool submit_local_script(nd_engine *e, conn *c, const script_call *call)
 static bool is_distributed(const nd_engine *e, const conn *c, const script_call *call)
 {
     const bool finds = conn_forwards_commands(e, c);
-    const bool may = finds && call->keys_n > 1 && (e->cfg.workers > 1 || e->shared_n) && distributed_txns_enabled(e);
+    const bool may = finds && call->keys_n > 1 && (e->cfg.workers > 1 || e->shared_n);
     const uint32_t first = may ? nd_vshard_of_key(&call->argv[0]) : 0;
     for (uint32_t i = 1; may && i < call->keys_n; i++) {
         const uint32_t vshard = may_be_key(&call->argv[i]) ? nd_vshard_of_key(&call->argv[i]) : first;
@@ -196,7 +194,7 @@ const char *eval_parse(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg
     if (is_fcall(row) && !(call->script = find_script(e, row, &argv[1], &error)))
         return error;
     if ((error = parse_key_count(argv, argc, is_fcall(row), &call->keys_n)) ||
-        (error = check_keys(e, call->argv, call->keys_n)))
+        (error = check_keys(call->argv, call->keys_n)))
         return error;
     if (!is_fcall(row))
         call->script = find_script(e, row, &argv[1], &error);

@@ -265,7 +265,7 @@ static inline bool route_by_keys(nd_engine *e, conn *c, const nd_cmdrow *row, co
         } else if (vshard != nd_vshard_of_slot(s)) {
             if ((inner->flags & ND_CMD_PATTERNS) && defer_cross_vshard_read_to_python(e, c, row, argv, argc, vshard))
                 return true;
-            if ((row->flags & ND_CMD_SPLIT) || (row == inner && distributed_txns_enabled(e)))
+            if ((row->flags & ND_CMD_SPLIT) || row == inner)
                 return multi_submit_cross_vshard(e, c, row, argv, argc);
             conn_reply_text(e, c, e->texts[ND_TEXT_CROSSSLOT]);
             return true;

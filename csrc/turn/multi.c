@@ -120,12 +120,6 @@ static bool needs_separate_commit(const nd_engine *e, const place *a, uint32_t w
            (e->shared_n && group_number_of_vshard(e, a->vshard) != group_number_of_vshard(e, vshard));
 }
 
-/* Returns the error for keys that span workers before the cluster supports that. */
-static const char *cross_worker_keys_error(const nd_engine *e)
-{
-    return e->texts[e->shared_n ? ND_TEXT_GROUPS : ND_TEXT_NEWER];
-}
-
 static place locate_key(const nd_engine *e, const nd_arg *key)
 {
     uint32_t slot_number = nd_slot_of(key->ptr, key->len), vshard = nd_vshard_of_slot(slot_number);
@@ -154,10 +148,6 @@ static const char *locate_keys(nd_engine *e, const conn *c, const nd_cmdrow *row
         const place where = locate_key(e, key);
         out->spans_vshards |= n > 0 && where.vshard != out->vshard;
         out->spans_workers |= n > 0 && needs_separate_commit(e, &where, out->worker, out->vshard);
-        if (out->spans_vshards && !(row->flags & ND_CMD_SPLIT) && !distributed_txns_enabled(e))
-            return e->texts[ND_TEXT_CROSSSLOT];
-        if (out->spans_workers && !distributed_txns_enabled(e))
-            return cross_worker_keys_error(e);
         if (n == 0)
             *out = where;
     }
@@ -178,10 +168,7 @@ static bool redirect_unless_local(nd_engine *e, conn *c, const place *where)
 }
 
 /* Whether the transaction already has a key. Only the first key can redirect the client. */
-static bool has_first_key(const nd_engine *e, const conn *c)
-{
-    return c->multi && c->multi->worker != NO_WORKER && distributed_txns_enabled(e);
-}
+static bool has_first_key(const conn *c) { return c->multi && c->multi->worker != NO_WORKER; }
 
 /* ---- submitting ---- */
 
@@ -346,20 +333,16 @@ static bool exec_command(nd_engine *e, conn *c, const nd_arg *argv, uint32_t arg
     return true;
 }
 
-/* Adds keys to the transaction's location. Returns NULL, or an error if they span workers and the cluster cannot do
- * that yet. */
-static const char *extend_txn_key_location(nd_engine *e, multi *m, const place *where)
+/* Adds keys to the transaction's location. */
+static void extend_txn_key_location(nd_engine *e, multi *m, const place *where)
 {
     if (where->vshard == ND_VSHARD_NONE)
-        return NULL;
+        return;
     bool others = m->worker != NO_WORKER && needs_separate_commit(e, where, m->worker, m->vshard);
-    if (others && !distributed_txns_enabled(e))
-        return cross_worker_keys_error(e);
     m->spans_workers |= others || where->spans_workers;
     m->needs_locks |= others || where->needs_locks;
     m->worker = where->worker;
     m->vshard = where->vshard;
-    return NULL;
 }
 
 static bool watch_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
@@ -370,16 +353,15 @@ static bool watch_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_
         return true;
     }
     const char *error = locate_keys(e, c, row, argv, argc, 0, &where);
-    if (!error && !has_first_key(e, c) && !redirect_unless_local(e, c, &where))
+    if (!error && !has_first_key(c) && !redirect_unless_local(e, c, &where))
         return true;
     if (!error && !conn_is_idle_else_defer_command(c, argv, argc))
         return true;
     if (!error && __builtin_expect(e->probes, 0) && cold_rows_park_command(e, c, row, argv, argc))
         return cold_rows_save_command(c, argv, argc);
-    if (!error)
-        error = extend_txn_key_location(e, get_or_create_multi(c), &where);
     if (error)
         return refuse_command(e, c, error);
+    extend_txn_key_location(e, get_or_create_multi(c), &where);
     const bool needs_locks = where.needs_locks || c->multi->spans_workers;
     if (where.worker == e->cfg.self || needs_locks) {
         const dest to = pipeline_begin_request(e, c, ALL_SLOTS, false);
@@ -464,11 +446,11 @@ static bool queue_script(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     }
     if (!error && call.keys_n)
         where = locate_key(e, &call.argv[0]);
-    if (!error && call.keys_n && !has_first_key(e, c) && !redirect_unless_local(e, c, &where))
+    if (!error && call.keys_n && !has_first_key(c) && !redirect_unless_local(e, c, &where))
         return true;
     for (uint32_t i = 0; !error && i < call.keys_n; i++) {
         const place of_key = locate_key(e, &call.argv[i]);
-        error = extend_txn_key_location(e, c->multi, &of_key);
+        extend_txn_key_location(e, c->multi, &of_key);
     }
     if (error)
         return refuse_command(e, c, error);
@@ -491,10 +473,9 @@ static bool queue_flush(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc
     const char *error = locate_keys(e, c, e->empty_row, argv, argc, 0, &where);
     if (!error && !redirect_unless_local(e, c, &where))
         return true;
-    if (!error)
-        error = extend_txn_key_location(e, c->multi, &where);
     if (error)
         return refuse_command(e, c, error);
+    extend_txn_key_location(e, c->multi, &where);
     c->multi->flushes = true;
     append_encoded_command(e, c, e->empty_row, ND_VSHARD_NONE, argv, argc);
     return true;
@@ -519,7 +500,7 @@ static bool queue_python_command(nd_engine *e, conn *c, const nd_cmdrow *row, co
     }
     if (command_has_name(row, "shutdown"))
         return refuse_command(e, c, "ERR Command not allowed inside a transaction");
-    const uint32_t flush_argc = e->empty_row->level <= e->level ? rewrite_flush(e, c, row, argv, argc, flush) : 0;
+    const uint32_t flush_argc = rewrite_flush(e, c, row, argv, argc, flush);
     const char *error = flush_argc ? queued_flush_error(e, c->db == 0 || command_has_name(row, "flushall")) : NULL;
     if (error)
         return refuse_command(e, c, error);
@@ -570,13 +551,12 @@ bool multi_queue_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     const char *error = locate_keys(e, c, inner, argv, argc, at, &where);
     if (!error && at && where.spans_vshards)
         error = e->texts[ND_TEXT_CROSSSLOT];
-    if (!error && where.vshard != ND_VSHARD_NONE && !has_first_key(e, c) && !redirect_unless_local(e, c, &where))
+    if (!error && where.vshard != ND_VSHARD_NONE && !has_first_key(c) && !redirect_unless_local(e, c, &where))
         return true;
-    if (!error)
-        error = extend_txn_key_location(e, c->multi, &where);
     if (error)
         return refuse_command(e, c, error);
-    if (reads_unnamed_remote_keys(e, row, argv, argc, where.vshard))
+    extend_txn_key_location(e, c->multi, &where);
+    if (reads_unnamed_remote_keys(row, argv, argc, where.vshard))
         c->multi->scripts = c->multi->spans_workers = true;
     if (where.vshard == ND_VSHARD_NONE && nd_cmdrow_has_movable_keys(inner))
         list_push(&c->multi->malformed, (uint32_t)c->multi->commands.len);
@@ -592,8 +572,7 @@ bool multi_queue_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
 static bool submit_command_as_txn(nd_engine *e, conn *c, const command *cmd, const txn_request *request,
                                   const place *where)
 {
-    const bool is_near =
-        !where->spans_workers && e->level >= ND_LEVEL_NEAR_MOVES && is_cross_vshard_list_or_set_move(cmd);
+    const bool is_near = !where->spans_workers && is_cross_vshard_list_or_set_move(cmd);
     const bool needs_locks = where->needs_locks && !is_near;
     if (pipeline_should_queue(c) && pipeline_add_transaction(e, c, request, where->vshard, needs_locks))
         return true;
@@ -611,11 +590,6 @@ bool multi_submit_cross_vshard(nd_engine *e, conn *c, const nd_cmdrow *row, cons
     place where;
     const char *error = locate_keys(e, c, row, argv, argc, 0, &where);
     char text[ND_CMD_ERROR_BYTES];
-    bool scattered = !distributed_txns_enabled(e) && (error == cross_worker_keys_error(e) || (!error && e->shared_n));
-    if (scattered && (row->flags & ND_CMD_SPLIT) && row->key_step == 1 && conn_forwards_commands(e, c)) {
-        conn_defer_to_python(e, c, row, argv, argc); /* workers/frontend/handlers/multikey.py */
-        return true;
-    }
     if (!error && (row->flags & ND_CMD_SPLIT) && !nd_cmdrow_args_divide_among_keys(row, argc)) {
         nd_cmdrow_wrong_arity(row, text);
         error = text;

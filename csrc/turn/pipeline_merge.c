@@ -33,11 +33,9 @@ static uint32_t reply_weight(const operation *o)
     return !(o->traits & TRAIT_RETURNS_DATA) ? 0 : operation_writes(o) ? WRITE_WEIGHT : 1;
 }
 
-static bool may_combine(const nd_engine *e, uint32_t traits)
+static bool may_combine(uint32_t traits)
 {
-    if ((traits & TRAIT_UNMERGED) || ((traits & TRAIT_DISTRIBUTED) && !distributed_txns_enabled(e)))
-        return false;
-    return !(traits & TRAIT_SCRIPTS) || (!(traits & TRAIT_NO_SCRIPTS) && e->level >= ND_LEVEL_MERGED_SCRIPTS);
+    return !(traits & TRAIT_UNMERGED) && !((traits & TRAIT_SCRIPTS) && (traits & TRAIT_NO_SCRIPTS));
 }
 
 /* Whether the operation, run by itself, waits for a log or for another node. */
@@ -84,7 +82,7 @@ merge choose_operations_to_merge(const nd_engine *e, const conn *c)
         const uint32_t traits = m.traits | o->traits | (is_near ? 0 : TRAIT_DISTRIBUTED);
         size += o->size;
         weight += reply_weight(o);
-        if (!may_combine(e, traits) || m.n == OPERATIONS_MAX || size > PIPELINE_BYTES_MAX ||
+        if (!may_combine(traits) || m.n == OPERATIONS_MAX || size > PIPELINE_BYTES_MAX ||
             weight > merge_weight_limit(c))
             break;
         if (m.n - last_round == PARALLEL_MAX || ((traits & ~m.traits & TRAIT_DISTRIBUTED) && rounds >= LOCAL_ROUNDS))

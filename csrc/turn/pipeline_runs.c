@@ -31,7 +31,7 @@ static uint32_t choose_run(nd_engine *e, const conn *c, const slot_queue *q, boo
     bool has_read_data = false;
     uint32_t n = 0, last_write = 0;
     *writes = false;
-    if ((reads_are_instant && !operation_writes(first)) || e->exec_row->level > e->level)
+    if (reads_are_instant && !operation_writes(first))
         return 1;
     for (const operation *o = first; o && n < q->run_max && may_join_run(e, c, first, o); o = o->slot_next) {
         if (operation_writes(o) && has_read_data)

@@ -358,8 +358,7 @@ void blocking_recheck_client(nd_engine *e, conn *c)
 /* ---- beginning, trying, ending ---- */
 
 /* Whether this connection can reach all the command's keys. Returns false after replying with an error. */
-static bool check_keys_reachable(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                 const nd_waits *waits)
+static bool check_keys_reachable(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     const char *error = NULL;
     uint32_t first = ND_VSHARD_NONE, away = 0;
@@ -373,8 +372,6 @@ static bool check_keys_reachable(nd_engine *e, conn *c, const nd_cmdrow *row, co
         uint32_t vshard = nd_vshard_of_key(&argv[k]);
         first = n == 0 ? vshard : first;
         several |= vshard != first;
-        if (k >= waits->end && several && !distributed_txns_enabled(e)) /* the destination of a move */
-            error = e->texts[ND_TEXT_CROSSSLOT];
         nd_route to = nd_routing_table_lookup(e->page, vshard);
         if (to.here != e->cfg.self + 1 && (!to.here || !conn_forwards_commands(e, c))) {
             away = k;
@@ -442,7 +439,7 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
         return true;
     if (waits.once && in_one_vshard(argv + waits.first, waits.end - waits.first))
         return e->blocking->keyed(e, c, row, argv, argc);
-    if (!check_keys_reachable(e, c, row, argv, argc, &waits))
+    if (!check_keys_reachable(e, c, row, argv, argc))
         return true;
     if (!conn_is_idle_else_defer_command(c, argv, argc))
         return true;

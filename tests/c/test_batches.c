@@ -62,15 +62,14 @@ static void tick(void)
     settle_both(ws);
 }
 
-static void hot_transactions_share_rounds(uint32_t level)
+static void hot_transactions_share_rounds(void)
 {
     char reply[128];
     start();
-    ws[0].engine->level = ws[1].engine->level = level;
     for (uint32_t i = 0; i < CLIENTS; i++)
         SEND(&cs[i], "multi\nincr %s\nincr {%s}%u\nexec\n", near, far, i);
     const uint32_t rounds = rounds_to_finish(ws);
-    ND_ASSERT(level >= ND_LEVEL_BATCHES ? rounds == 3 : rounds > CLIENTS);
+    ND_ASSERT(rounds == 3);
     for (uint32_t i = 0; i < CLIENTS; i++) {
         sprintf(reply, QUEUED_2 "*2\r\n:%u\r\n:1\r\n", i + 1);
         expect(ws, &cs[i], reply);
@@ -494,8 +493,7 @@ int main(void)
 {
     choose_keys();
     near = keys[0][1], near2 = keys[0][2], far = keys[1][1], far2 = keys[1][2];
-    hot_transactions_share_rounds(ND_LEVEL_BATCHES);
-    hot_transactions_share_rounds(ND_LEVEL_BATCHES - 1);
+    hot_transactions_share_rounds();
     unrelated_transactions_wait_briefly_to_share_a_batch();
     a_larger_batch_holds_unrelated_transactions_back_longer();
     each_member_has_its_own_watches();

@@ -6,7 +6,6 @@
 #include "groups/rows/access_history.h"
 
 #define HERE 7u /* a vShard of the worker */
-#define LEVEL_OF_EVICT 6u
 
 static void ask(worker *w, uint32_t argc, const char *const *words)
 {
@@ -30,40 +29,6 @@ static void fill(worker *w, uint32_t keys)
     for (uint32_t i = 0; i < keys; i++) {
         snprintf(name, sizeof name, "k%u", i);
         ask(w, 3, (const char *const[]){"set", name, value});
-    }
-}
-
-/* The highest level among the entries that are due. */
-static uint32_t level_of_entries(worker *w)
-{
-    uint32_t highest = 0;
-    nd_commit commits[ND_GROUPS_MAX];
-    nd_wal_rec *recs = nd_engine_sealed_records(w->engine);
-    const int n = nd_engine_seal_batches(w->engine, now_us / 1000 << 16, now_us, now_us, 1);
-    for (int i = 0; i < n; i++) {
-        highest = recs[i].data[0] > highest ? recs[i].data[0] : highest;
-        recs[i].term = 1;
-        recs[i].index = ++w->index[recs[i].group];
-        commits[i] = (nd_commit){recs[i].group, recs[i].index, recs[i].index};
-    }
-    nd_engine_on_batches_proposed(w->engine, (uint32_t)n);
-    ND_ASSERT(nd_engine_commit(w->engine, commits, (uint32_t)n, now_us) >= 0);
-    return highest;
-}
-
-static void members_of_an_older_version_understand_what_is_written(worker *w)
-{
-    for (uint32_t level = LEVEL_OF_EVICT - 1; level <= LEVEL_OF_EVICT; level++) {
-        fill(w, 50);
-        const uint64_t keys = nd_store_count(w->store, HERE);
-        nd_engine_set_apply_level(w->engine, level);
-        nd_engine_set_eviction(w->engine, ND_EVICT_RANDOM, 10000);
-        now_us += 2000000;
-        flush(w);
-        const uint32_t written = level_of_entries(w);
-        ND_ASSERT(level == LEVEL_OF_EVICT ? written == level : written > 0 && written <= level);
-        ND_ASSERT(nd_store_count(w->store, HERE) < keys);
-        nd_engine_set_eviction(w->engine, ND_EVICT_NONE, 0);
     }
 }
 
@@ -141,7 +106,6 @@ int main(void)
 {
     worker ws[WORKERS];
     start_both(ws);
-    members_of_an_older_version_understand_what_is_written(&ws[0]);
     where_no_key_may_leave_turns_stay_short(&ws[0]);
     what_has_room_again_is_still_bounded(&ws[0]);
     keys_that_were_read_a_moment_ago_stay(&ws[0]);

@@ -15,14 +15,6 @@
 #include "groups/queues/deferred.h"
 #include "groups/refusal.h"
 
-/* The nodes share no log here, so the tests of lost replies are those of a cluster without receipts. */
-static void cluster_start_without_receipts(cluster *c)
-{
-    cluster_start(c);
-    for (uint32_t i = 0; i < NODES; i++)
-        nd_engine_set_apply_level(c->nodes[i].engine, ND_LEVEL_RECEIPTS - 1);
-}
-
 static void any_node_does_what_the_leader_does(void)
 {
     cluster c;
@@ -92,7 +84,7 @@ static void who_cannot_reach_the_leader_asks_through_another(void)
 static void a_read_does_not_see_what_its_client_wrote_later(void)
 {
     cluster c;
-    cluster_start_without_receipts(&c);
+    cluster_start(&c);
     client one = connect_to(&c.nodes[0]);
     for (uint32_t through = 0; through < 2; through++) {
         lead(&c, 2);
@@ -236,9 +228,6 @@ static void a_node_without_replicas_hears_of_changes_or_flushes(void)
 
     say_raw(&one, "GET n\r\n");
     hears(&c, &one, "$1\r\n3\r\n");
-    nd_engine_set_apply_level(c.nodes[0].engine, ND_LEVEL_REMOTE_TRACKING - 1);
-    subscribe(&c);
-    hears(&c, &one, FLUSH);
     client_end(&one);
     client_end(&other);
     cluster_end(&c);
@@ -274,12 +263,6 @@ static void an_answer_larger_than_a_message_is_whole(void)
         go_on(&c, &one, 12);
         ND_ASSERT(one.in_len == 5 + 10 * (10 + 3000001 + 2) + 5 && one.in[one.in_len - 8] == 'x');
     }
-    nd_engine_set_apply_level(c.nodes[1].engine, 6); /* an older one may ask */
-    connect_lanes(&c, 0, 1, true);
-    one.in_len = 0;
-    say_raw(&one, "MGET n n n n n n n n n n\r\n");
-    go_on(&c, &one, 1);
-    ND_ASSERT(memcmp(one.in, "-ERR this reply exceeds 17 MiB", 30) == 0);
     client_end(&one);
     cluster_end(&c);
 }
@@ -328,7 +311,7 @@ static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
 {
     cluster c;
     char first[16], second[16], text[256];
-    cluster_start_without_receipts(&c);
+    cluster_start(&c);
     lead(&c, 1);
     lead_group(&c, 1, 2);
     for (uint32_t i = 0; i < NODES; i++)
@@ -354,7 +337,8 @@ static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
     }
     c.cut[1][0] = true;
     carry(&c);
-    connect_lanes(&c, 0, 1, false);
+    now_us += 5000000;
+    ND_ASSERT(nd_engine_check_timeouts(c.nodes[0].engine, now_us) >= 0);
     flush(&c.nodes[0]);
     hears(&c, &one, "-UNKNOWN\r\n");
     client_end(&one);
@@ -406,11 +390,11 @@ static void a_lane_that_comes_up_is_told_of_subscribers(void)
     cluster_end(&c);
 }
 
-/* A write waits for the old leader, and a transaction's step has been sent to the new one. */
+/* A write was sent to the old leader. The question about it and a transaction's step have gone to the new one. */
 static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
 {
     cluster c;
-    cluster_start_without_receipts(&c);
+    cluster_start(&c);
     nd_engine *e = c.nodes[0].engine;
     client one = connect_to(&c.nodes[0]);
     lead(&c, 2);
@@ -425,7 +409,10 @@ static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
     forward_enqueue(e, g, &(vshard_request){e->slice_row, g->first, 1, &(nd_arg){(const uint8_t *)"x", 1}, &step});
     ND_ASSERT(count_sent(g) == 2);
     connect_lanes(&c, 0, broken, false);
-    ND_ASSERT(count_sent(g) == 1 && (g->away.first->req.row == e->slice_row) == (broken == 1));
+    uint32_t at_new_leader = 0;
+    for (const forward_cmd *k = g->away.first; k; k = k->next)
+        at_new_leader += k->state == FORWARD_SENT && k->member == 3;
+    ND_ASSERT(at_new_leader == (broken == 1 ? 2 : 0));
     client_end(&one);
     cluster_end(&c);
 }

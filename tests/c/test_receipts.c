@@ -372,18 +372,6 @@ static void pipelined_scripts_keep_their_order_in_a_split(void)
     end();
 }
 
-static void a_coordinator_may_not_know_of_the_upgrade_yet(void)
-{
-    char a[16], b[16], text[128];
-    begin();
-    name_in(0, a);
-    name_in(1, b);
-    nd_engine_set_apply_level(c.nodes[OLD].engine, ND_LEVEL_BATCHES - 1);
-    snprintf(text, sizeof text, "MULTI\r\nINCR %s\r\nINCR %s\r\nPUBLISH news 1\r\nEXEC\r\n", a, b);
-    ask(text, "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:1\r\n:1\r\n:0\r\n");
-    end();
-}
-
 static uint32_t group_of_n(void) { return nd_vshard_of_key(&(nd_arg){(const uint8_t *)"n", 1}) * GROUPS / ND_VSHARDS; }
 
 static void keep_other_receipts(uint32_t reply_bytes)
@@ -444,7 +432,6 @@ int main(void)
     pipelined_scripts_keep_their_order_in_a_split();
     for (uint32_t entries = 0; entries < 4; entries++)
         pipelined_scripts_keep_their_order_in_a_handover(entries);
-    a_coordinator_may_not_know_of_the_upgrade_yet();
     a_leader_that_has_forgotten_does_not_guess(evict_all_receipts, true, "-UNKNOWN\r\n");
     a_leader_that_has_forgotten_does_not_guess(install_snapshot, false, "-UNKNOWN\r\n");
     a_leader_that_has_forgotten_does_not_guess(

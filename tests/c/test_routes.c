@@ -60,27 +60,27 @@ static const char *route_taken(nd_engine *e, const char *text, bool watches)
 static const struct {
     const char *commands;
     bool watches;
-    const char *at_level_9, *from_level_12, *at_other_worker;
+    const char *at_coordinator, *at_other_worker;
 } ROUTES[] = {
-    {"mget a b", false, "optimistic read", "optimistic read", "optimistic read"},
-    {"get a;get b", false, "optimistic read", "optimistic read", "optimistic read"},
-    {"xread streams a b 0 0", false, "optimistic read", "optimistic read", "optimistic read"},
-    {"script", false, "optimistic script", "optimistic script", "optimistic script"},
-    {"script;get a", false, "optimistic script", "optimistic script", "optimistic script"},
-    {"mset a 1 b 2", false, "unbatched", "command batch", "to coordinator"},
-    {"incr a;get b", false, "unbatched", "command batch", "to coordinator"},
-    {"get a;get b", true, "unbatched", "command batch", "to coordinator"},
-    {"smove a b m", false, "unbatched", "command batch", "to coordinator"},
-    {"nd.evict a;nd.evict b", false, "unbatched", "unbatched", "to coordinator"},
-    {"smove a b m;get a", false, "script batch", "script batch", "to coordinator"},
-    {"bitop or a b", false, "script batch", "script batch", "to coordinator"},
-    {"xread streams a b 0 0", true, "script batch", "script batch", "to coordinator"},
-    {"queued-script", false, "script batch", "script batch", "to coordinator"},
-    {"script;incr a", false, "script batch", "script batch", "to coordinator"},
-    {"script", true, "script batch", "script batch", "to coordinator"},
+    {"mget a b", false, "optimistic read", "optimistic read"},
+    {"get a;get b", false, "optimistic read", "optimistic read"},
+    {"xread streams a b 0 0", false, "optimistic read", "optimistic read"},
+    {"script", false, "optimistic script", "optimistic script"},
+    {"script;get a", false, "optimistic script", "optimistic script"},
+    {"mset a 1 b 2", false, "command batch", "to coordinator"},
+    {"incr a;get b", false, "command batch", "to coordinator"},
+    {"get a;get b", true, "command batch", "to coordinator"},
+    {"smove a b m", false, "command batch", "to coordinator"},
+    {"nd.evict a;nd.evict b", false, "unbatched", "to coordinator"},
+    {"smove a b m;get a", false, "script batch", "to coordinator"},
+    {"bitop or a b", false, "script batch", "to coordinator"},
+    {"xread streams a b 0 0", true, "script batch", "to coordinator"},
+    {"queued-script", false, "script batch", "to coordinator"},
+    {"script;incr a", false, "script batch", "to coordinator"},
+    {"script", true, "script batch", "to coordinator"},
 };
 
-static void requests_take_their_routes(uint32_t level)
+static void requests_take_their_routes(void)
 {
     worker ws[WORKERS];
     start_both(ws);
@@ -88,14 +88,11 @@ static void requests_take_their_routes(uint32_t level)
         ND_ASSERT(nd_cmdtab_add(ws[w].tab, "type", 800, 2, ND_CMD_READ, 1, 1, 1, "type") ==
                   0); /* a move reads by these */
         ND_ASSERT(nd_cmdtab_add(ws[w].tab, "sismember", 801, 3, ND_CMD_READ, 1, 1, 1, "sismember") == 0);
-        nd_engine_set_apply_level(ws[w].engine, level);
         for (size_t i = 0; i < sizeof ROUTES / sizeof *ROUTES; i++) {
-            const char *wanted = w            ? ROUTES[i].at_other_worker
-                                 : level == 9 ? ROUTES[i].at_level_9
-                                              : ROUTES[i].from_level_12;
+            const char *wanted = w ? ROUTES[i].at_other_worker : ROUTES[i].at_coordinator;
             const char *taken = route_taken(ws[w].engine, ROUTES[i].commands, ROUTES[i].watches);
             if (strcmp(taken, wanted) != 0)
-                fprintf(stderr, "%s, at worker %u and level %u: %s\n", ROUTES[i].commands, w, level, taken);
+                fprintf(stderr, "%s, at worker %u: %s\n", ROUTES[i].commands, w, taken);
             ND_ASSERT(strcmp(taken, wanted) == 0);
         }
     }
@@ -112,21 +109,18 @@ static void fallbacks_and_requests_of_other_nodes_take_their_routes(void)
         route_context at;
         route_kind wanted;
     } rows[] = {
-        {&read, {.level = 13, .needs_locks = true}, ROUTE_TO_COORDINATOR},
-        {&read, {.level = 13, .needs_locks = true, .is_coordinator = true}, ROUTE_COMMAND_BATCH},
-        {&read, {.level = 9, .needs_locks = true, .is_coordinator = true}, ROUTE_UNBATCHED},
-        {&borrowing_read, {.level = 13, .needs_locks = true, .is_coordinator = true}, ROUTE_SCRIPT_BATCH},
-        {&script, {.level = 13, .is_coordinator = true}, ROUTE_SCRIPT_BATCH},
-        {&script, {.level = 13, .expects_reads = true, .needs_locks = true}, ROUTE_TO_COORDINATOR},
-        {&script, {SENT_TO_LEADER, .level = 13, .expects_reads = true}, ROUTE_OPTIMISTIC_SCRIPT},
-        {&script, {SENT_TO_FORMER_LEADER, .level = 13, .expects_reads = true}, ROUTE_RETURN},
-        {&read, {SENT_TO_FORMER_LEADER, .level = 13}, ROUTE_OPTIMISTIC_READ},
-        {&read, {SENT_TO_COORDINATOR, .level = 13}, ROUTE_RETURN},
-        {&write, {SENT_TO_LEADER, .level = 13}, ROUTE_RETURN_FOR_COORDINATOR},
-        {&write, {SENT_TO_LEADER, .level = 12}, ROUTE_TO_COORDINATOR},
-        {&write, {SENT_TO_LEADER, .level = 13, .is_coordinator = true}, ROUTE_RETURN_FOR_COORDINATOR},
-        {&write, {SENT_TO_LEADER, .level = 12, .is_coordinator = true}, ROUTE_COMMAND_BATCH},
-        {&write, {SENT_TO_FORMER_LEADER, .level = 12, .is_coordinator = true}, ROUTE_RETURN},
+        {&read, {.needs_locks = true}, ROUTE_TO_COORDINATOR},
+        {&read, {.needs_locks = true, .is_coordinator = true}, ROUTE_COMMAND_BATCH},
+        {&borrowing_read, {.needs_locks = true, .is_coordinator = true}, ROUTE_SCRIPT_BATCH},
+        {&script, {.is_coordinator = true}, ROUTE_SCRIPT_BATCH},
+        {&script, {.expects_reads = true, .needs_locks = true}, ROUTE_TO_COORDINATOR},
+        {&script, {.sender = SENT_TO_LEADER, .expects_reads = true}, ROUTE_OPTIMISTIC_SCRIPT},
+        {&script, {.sender = SENT_TO_FORMER_LEADER, .expects_reads = true}, ROUTE_RETURN},
+        {&read, {.sender = SENT_TO_FORMER_LEADER}, ROUTE_OPTIMISTIC_READ},
+        {&read, {.sender = SENT_TO_COORDINATOR}, ROUTE_RETURN},
+        {&write, {.sender = SENT_TO_LEADER}, ROUTE_RETURN_FOR_COORDINATOR},
+        {&write, {.sender = SENT_TO_LEADER, .is_coordinator = true}, ROUTE_RETURN_FOR_COORDINATOR},
+        {&write, {.sender = SENT_TO_FORMER_LEADER, .is_coordinator = true}, ROUTE_RETURN},
     };
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++)
         ND_ASSERT(txn_route(rows[i].shape, &rows[i].at) == rows[i].wanted);
@@ -135,8 +129,6 @@ static void fallbacks_and_requests_of_other_nodes_take_their_routes(void)
 int main(void)
 {
     fallbacks_and_requests_of_other_nodes_take_their_routes();
-    requests_take_their_routes(9);
-    requests_take_their_routes(12);
-    requests_take_their_routes(ND_APPLY_LEVEL);
+    requests_take_their_routes();
     return 0;
 }

@@ -9,10 +9,9 @@ static client c; /* of worker 1, which is not the coordinator; it has the keys a
 
 #define SEND(...) (lines(&c, __VA_ARGS__), send_all(ws, &c))
 
-static void start(uint32_t level)
+static void start(void)
 {
     start_stopped(ws);
-    ws[0].engine->level = ws[1].engine->level = level;
     c = connect_to(&ws[1]);
 }
 
@@ -29,27 +28,26 @@ static bool goes_divided(const char *commands, const char *reply)
     return divided;
 }
 
-static void replies_are_the_same_at_both_levels(uint32_t level)
+static void transactions_are_divided_unless_they_publish(void)
 {
-    const bool divides = level >= 13;
-    start(level);
-    ND_ASSERT(goes_divided("mset a 1 b 2 c 3\n", "+OK\r\n") == divides);
+    start();
+    ND_ASSERT(goes_divided("mset a 1 b 2 c 3\n", "+OK\r\n"));
     ND_ASSERT(goes_divided("multi\nincr a\nmget c a d b\nsadd b x\ndel b a d\nexec\n",
                            "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*4\r\n:2\r\n"
                            "*4\r\n$1\r\n3\r\n$1\r\n2\r\n$-1\r\n$1\r\n2\r\n"
-                           "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n:2\r\n") == divides);
-    ND_ASSERT(goes_divided("mset a 5 b 6\nincr a\ndel c b\nmset a 7 b 8\n", "+OK\r\n:6\r\n:2\r\n+OK\r\n") == divides);
+                           "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n:2\r\n"));
+    ND_ASSERT(goes_divided("mset a 5 b 6\nincr a\ndel c b\nmset a 7 b 8\n", "+OK\r\n:6\r\n:2\r\n+OK\r\n"));
     ND_ASSERT(!goes_divided("multi\nincr a\npublish news x\nincr b\nexec\n",
                             "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:8\r\n:0\r\n:9\r\n"));
     goes_divided("watch c\nset c 1\n", "+OK\r\n+OK\r\n");
-    ND_ASSERT(goes_divided("multi\nincr a\nexec\n", "+OK\r\n+QUEUED\r\n*-1\r\n") == divides);
+    ND_ASSERT(goes_divided("multi\nincr a\nexec\n", "+OK\r\n+QUEUED\r\n*-1\r\n"));
     end_all(ws, &c, 1);
 }
 
 /* The coordinator counts what it has sent, and stops serving a client that does not acknowledge it. */
 static void replaced_replies_are_acknowledged_in_full(void)
 {
-    start(ND_APPLY_LEVEL);
+    start();
     ws[0].stopped = ws[1].stopped = false;
     ws[0].engine->window = ws[1].engine->window = 400;
     for (uint32_t i = 0; i < 100; i++) {
@@ -63,7 +61,7 @@ static void replaced_replies_are_acknowledged_in_full(void)
 
 static void damaged_shares_and_results_are_refused(void)
 {
-    start(ND_APPLY_LEVEL);
+    start();
     nd_engine *e = ws[0].engine;
     const nd_arg argv[] = {text_arg("del"), text_arg("a"), text_arg("b"), text_arg("{a}x")};
     bytes commands = {0}, shares = {0};
@@ -92,8 +90,7 @@ static void damaged_shares_and_results_are_refused(void)
 
 int main(void)
 {
-    replies_are_the_same_at_both_levels(12);
-    replies_are_the_same_at_both_levels(ND_APPLY_LEVEL);
+    transactions_are_divided_unless_they_publish();
     replaced_replies_are_acknowledged_in_full();
     damaged_shares_and_results_are_refused();
     return 0;

@@ -62,9 +62,7 @@ static inline nd_cmdtab *new_table(void)
     nd_cmdtab_set_key_access(t, 7, ND_ACL_READ | ND_ACL_WRITE, ND_ACL_READ | ND_ACL_WRITE);
     ND_ASSERT(nd_cmdtab_add(t, "nd.expire", 48, 3, ND_CMD_WRITE | ND_CMD_INTERNAL, 1, 1, 1, "nd_expire") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.evict", 683, 2, ND_CMD_WRITE | ND_CMD_INTERNAL, 1, 1, 1, "delete") == 0);
-    nd_cmdtab_set_apply_level(t, 683, 6);
     ND_ASSERT(nd_cmdtab_add(t, "nd.time", 590, -2, ND_CMD_WRITE | ND_CMD_INTERNAL, 0, 0, 0, "nd_time") == 0);
-    nd_cmdtab_set_apply_level(t, 590, 6);
     ND_ASSERT(nd_cmdtab_add(t, "nd.flush", 49, 1, ND_CMD_WRITE | ND_CMD_INTERNAL | ND_CMD_GROUP_ALL, 0, 0, 0,
                             "nd_flush") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "mset", 5, -3, ND_CMD_WRITE | ND_CMD_SPLIT, 1, -1, 2, "mset") == 0);
@@ -124,8 +122,9 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "nd.fate", 576, 3, reads, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.readkeys", 982, 3, reads, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.glance", 577, 3, reads, 0, 0, 0, "") == 0);
-    ND_ASSERT(nd_cmdtab_add(t, "nd.copy", 578, 3, ND_CMD_READ | ND_CMD_INTERNAL, 0, 0, 0, "nd_copy") == 0);
-    ND_ASSERT(nd_cmdtab_add(t, "nd.borrow", 930, 3, ND_CMD_READ | ND_CMD_INTERNAL, 0, 0, 0, "nd_borrow") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "nd.copy", 578, -3, ND_CMD_READ | ND_CMD_INTERNAL, 0, 0, 0, "nd_copy") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "nd.borrow", 930, -3, ND_CMD_READ | ND_CMD_INTERNAL, 0, 0, 0, "nd_borrow") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "nd.pages", 1000, 5, reads, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.closed", 770, 1, reads, 0, 0, 0, "") == 0);
     return t;
 }

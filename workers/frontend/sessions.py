@@ -66,7 +66,6 @@ from workers.frontend.handlers import (
     graphs,
     keyspace,
     latest,
-    multikey,
     profiles,
     scripts,
     search,
@@ -109,7 +108,6 @@ HANDLERS = {**connection.HANDLERS, **server.HANDLERS, **acl.HANDLERS}
 ASYNC_HANDLERS: dict[str, Callable[[HandlerContext, list[bytes]], Awaitable[bytes | None]]] = {
     **keyspace.HANDLERS,
     **flush.HANDLERS,
-    **multikey.HANDLERS,
     **sort.HANDLERS,
     **auth.HANDLERS,
     **acl.ASYNC_HANDLERS,

@@ -159,7 +159,7 @@ static bool conflicts_with(const batch_uses *u, const batch_member *m)
 void txn_batches_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
 {
     batch_member *m = batch_member_from_commands(e, ask, writes, to, began_ms);
-    ND_ASSERT(e->level >= ND_LEVEL_BATCHES && m->size > 0);
+    ND_ASSERT(m->size > 0);
     if (m->size <= TXN_BYTES_MAX) {
         txn_batches_add(e, m);
         return;
@@ -376,8 +376,7 @@ static void prepare_command_batch(nd_engine *e, dist_txn *s)
 static bool chooses_conditional_record(nd_engine *e, const txn_batch *b)
 {
     uint32_t *judged_left = &e->coordinator->queue.judged_left;
-    if (!e->groups[0].shared || e->level < ND_LEVEL_CONDITIONAL_RECORDS ||
-        vshards_count(&b->uses.vshards) > CONDITIONAL_VSHARDS_MAX)
+    if (!e->groups[0].shared || vshards_count(&b->uses.vshards) > CONDITIONAL_VSHARDS_MAX)
         return false;
     if (*judged_left) {
         --*judged_left;
@@ -411,7 +410,6 @@ static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
     }
     s->is_conditional = b->judged && chooses_conditional_record(e, b);
     b->judged &= !s->is_conditional;
-    b->checks_each_watch = e->level >= ND_LEVEL_BATCHES && !s->is_conditional;
     (first->is_script ? distributed_begin_script_batch : prepare_command_batch)(e, s);
     dist_txn_submit_to_sequencer(e, s);
     return b;

@@ -281,7 +281,7 @@ static void delete_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
 static uint8_t flags_of_lock_request(const dist_txn *s, const participant *p)
 {
     if (!s->is_conditional)
-        return s->batch && s->batch->checks_each_watch ? TERMS_EACH_WATCH : 0;
+        return s->batch ? TERMS_EACH_WATCH : 0;
     if (!s->batch) /* it is inherited, without its watches */
         return TERMS_VOID;
     return p->watches.len ? TERMS_CONDITIONAL : 0;

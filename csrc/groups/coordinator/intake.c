@@ -81,7 +81,7 @@ static void send_to_coordinator(nd_engine *e, const submission *it, const txn_sh
         mark_scripts_as_needing_locks(e, dist_txn_buffers(s), s->ask.commands.len);
     if (it->needs_locks && !s->writes) {
         s->tries = OPTIMISTIC_TRIES;
-        head[4] |= e->level >= ND_LEVEL_BATCHES ? READ_FAILED : 0;
+        head[4] |= READ_FAILED;
     }
     participants_send_request(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);
 }
@@ -126,11 +126,8 @@ static route_sender sender_of(const nd_engine *e, const dest *to)
 static void start_on_route(nd_engine *e, const submission *it)
 {
     const txn_shape shape = txn_shape_of(e, it->ask, it->writes);
-    route_context at = {.sender = sender_of(e, it->to),
-                        .level = e->level,
-                        .has_tag = it->to->tag != 0,
-                        .is_coordinator = is_coordinator(e),
-                        .needs_locks = it->needs_locks};
+    route_context at = {
+        .sender = sender_of(e, it->to), .is_coordinator = is_coordinator(e), .needs_locks = it->needs_locks};
     list histories = {0};
     dist_txn *s;
     at.expects_reads = shape.may_only_read && !it->needs_locks && optimistic_admits_request(e, it->ask, &histories);
@@ -159,9 +156,7 @@ static void start_on_route(nd_engine *e, const submission *it)
         txn_batches_enqueue(e, it->ask, it->writes, it->to, it->began_ms);
         break;
     case ROUTE_UNBATCHED:
-        if (it->ask->divided) /* its sender has learned of the cluster's new apply level first */
-            deliver_error(e, it->to, e->texts[ND_TEXT_TRYAGAIN]);
-        else if (!may_log_request(e, it->to))
+        if (!may_log_request(e, it->to))
             forward_reply_leadership_lost(e, it->to);
         else if ((s = begin_with_participants(e, it, false)))
             dist_txn_submit_to_sequencer(e, s);

@@ -35,9 +35,9 @@ txn_shape txn_shape_of(nd_engine *e, const txn_request *ask, bool writes)
         has_script |= is_script(&c);
         has_keys |= c.vshard != ND_VSHARD_NONE || nd_cmdrow_has_keys(c.row);
         shape.may_only_read &= allows_optimistic_script(&c);
-        shape.needs_copies |= is_script(&c) || reads_unnamed_remote_keys(e, c.row, c.argv, c.argc, c.vshard);
+        shape.needs_copies |= is_script(&c) || reads_unnamed_remote_keys(c.row, c.argv, c.argc, c.vshard);
         shape.borrows |= needs_workspace(&c) && !(ask->single && element_move_parse(&c, &move));
-        shape.may_use_unnamed_keys |= may_use_unnamed_keys(e, ask, &c);
+        shape.may_use_unnamed_keys |= may_use_unnamed_keys(ask, &c);
         shape.forbids_copies |= c.row == e->empty_row || (c.row->flags & ND_CMD_ONCE);
         shape.moves_or_publishes |= needs_workspace(&c) || (c.row->flags & ND_CMD_PUBSUB);
         shape.can_be_batched &= allows_command_batch(e, ask, &c);
@@ -69,13 +69,13 @@ route_kind txn_route(const txn_shape *shape, const route_context *at)
         return ROUTE_OPTIMISTIC_SCRIPT;
     if (!shape->writes && !shape->watches && !runs_on_copies && !at->needs_locks)
         return ROUTE_OPTIMISTIC_READ;
-    if (at->sender == SENT_TO_LEADER && shape->writes && (at->has_tag || at->level >= ND_LEVEL_RETURNED_WRITES))
+    if (at->sender == SENT_TO_LEADER && shape->writes)
         return ROUTE_RETURN_FOR_COORDINATOR;
     if (!at->is_coordinator)
         return ROUTE_TO_COORDINATOR;
     if (runs_on_copies)
         return ROUTE_SCRIPT_BATCH;
-    if (shape->can_be_batched && at->level >= ND_LEVEL_BATCHES)
+    if (shape->can_be_batched)
         return ROUTE_COMMAND_BATCH;
     return ROUTE_UNBATCHED;
 }

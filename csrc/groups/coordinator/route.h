@@ -15,14 +15,14 @@ typedef enum route_kind {
     ROUTE_OPTIMISTIC_SCRIPT,
     /* It only reads keys that it names, has no `WATCH`, and has not failed without locks. */
     ROUTE_OPTIMISTIC_READ,
-    /* It is another node's write that was sent to its keys' leader (from apply level 13). */
+    /* It is another node's write that was sent to its keys' leader. */
     ROUTE_RETURN_FOR_COORDINATOR,
     /* This worker is not the coordinator. */
     ROUTE_TO_COORDINATOR,
     /* It has a script, reads keys that it does not name, or has a command that needs several vShards at once, other
      * than a lone element move. */
     ROUTE_SCRIPT_BATCH,
-    /* Each command divides by vShard, or it is one move between lists or sets (from apply level 10). */
+    /* Each command divides by vShard, or it is one move between lists or sets. */
     ROUTE_COMMAND_BATCH,
     /* It is anything else: a backup's or mirror's commands, or a rule between time series. */
     ROUTE_UNBATCHED,
@@ -49,8 +49,6 @@ typedef enum route_sender {
 
 typedef struct route_context {
     route_sender sender;
-    uint32_t level;
-    bool has_tag; /* so its sender has apply level 13, of which this worker may not know yet */
     bool is_coordinator;
     bool needs_locks;   /* an attempt without locks has failed */
     bool expects_reads; /* the histories of its scripts allow such an attempt (scripts/history.h) */

@@ -9,16 +9,11 @@
 #include "groups/scripts/call.h"
 #include "groups/txn/element_move.h"
 
-bool txn_may_forward(const nd_engine *e, const dest *to)
-{
-    return (to->patient || to->src & SRC_REMOTE) && e->exec_row->level <= e->level;
-}
-
 const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
 {
     uint32_t number = group_number_of_vshard(e, c->vshard);
     const group *g = &e->groups[number];
-    bool waits = txn_may_forward(e, &t->to);
+    bool waits = txn_may_forward(&t->to);
     if (!g->mine) /* the sending node assigns groups to workers differently */
         return e->texts[ND_TEXT_GROUPS];
     if (t->to.tag && number != group_number_of_vshard(e, t->to.seq)) /* its sender would ask the wrong group */
@@ -29,7 +24,7 @@ const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
         return not_leader_error(e, g, c->row, c->argv, c->argc, t->to.tls, e->txns->text);
     if (t->to.src & SRC_REMOTE && number != group_number_of_vshard(e, t->to.seq))
         /* The sending node forwarded the transaction to the leader of a different group. */
-        return distributed_txns_enabled(e) ? TXN_DISTRIBUTED : e->texts[ND_TEXT_GROUPS];
+        return TXN_DISTRIBUTED;
     if (t->away == ND_VSHARD_NONE)
         t->away = c->vshard;
     return NULL;
@@ -55,7 +50,7 @@ static bool add_group_to_txn(const nd_engine *e, txn *t, uint32_t number)
     const bool several = t->keyed && !group_set_contains(&t->groups, number);
     t->keyed = true;
     group_set_add(&t->groups, number);
-    return several && e->shared_n && distributed_txns_enabled(e);
+    return several && e->shared_n;
 }
 
 void txn_refuse_or_distribute(nd_engine *e, const txn *t, const char *error)
@@ -86,7 +81,7 @@ static const char *add_command_group_and_size(nd_engine *e, txn *t, const comman
     }
     if (txn_logs_command(&t->to, c))
         t->size += logged_command_size(c->argv, c->argc);
-    const char *halted = halt_error_unless_forwardable(g, txn_may_forward(e, &t->to));
+    const char *halted = halt_error_unless_forwardable(g, txn_may_forward(&t->to));
     if (!halted && (!g->shared || g->leads))
         halted = disk_damage_text(e, c->vshard);
     if (halted) {
@@ -181,6 +176,6 @@ const char *txn_find_script_leader(nd_engine *e, txn *t, const script_call *call
     nd_arg argv[2] = {{(const uint8_t *)"watch", 5}, call->argv[0]};
     const command c = {.row = e->watch_row, .vshard = nd_vshard_of_key(&argv[1]), .argc = 2, .argv = argv};
     const group *g = vshard_group(e, c.vshard);
-    const char *halted = halt_error_unless_forwardable(g, txn_may_forward(e, &t->to));
+    const char *halted = halt_error_unless_forwardable(g, txn_may_forward(&t->to));
     return halted ? halted : txn_find_leader(e, t, &c);
 }

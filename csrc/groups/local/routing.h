@@ -17,8 +17,8 @@ const char *txn_find_script_leader(nd_engine *e, txn *t, const script_call *call
 /* Checks which node leads the command's group. Returns NULL if this worker does, or if the transaction can be forwarded
  * (which sets t->away). Otherwise returns an error, such as a redirection to the leader, or TXN_DISTRIBUTED. */
 const char *txn_find_leader(nd_engine *e, txn *t, const command *c);
-/* Whether the transaction may be forwarded to its leader. Until all nodes support that, the client is redirected. */
-bool txn_may_forward(const nd_engine *e, const dest *to);
+/* Whether the transaction may be forwarded to its leader. Otherwise the client is redirected. */
+static inline bool txn_may_forward(const dest *to) { return to->patient || (to->src & SRC_REMOTE); }
 /* Sends the error to the client or, if it is TXN_DISTRIBUTED, submits the transaction to the coordinator. */
 void txn_refuse_or_distribute(nd_engine *e, const txn *t, const char *error);
 #endif

@@ -164,7 +164,7 @@ static void run_read_only(nd_engine *e, const txn *t)
         txn_run_commands(e, &t->ask, &t->to);
         e->txns->leased = false;
         deliver_reply(e, &t->to, e->reply.buf, e->reply.len);
-    } else if (txn_may_forward(e, &t->to)) {
+    } else if (txn_may_forward(&t->to)) {
         uint8_t head[TXN_HEAD_BYTES];
         nd_arg argv[4];
         const nd_cmdrow *row = txn_encode_request(e, &t->ask, false, head, argv);
@@ -406,7 +406,7 @@ static bool run_and_log_script(nd_engine *e, txn_append *a, txn *before, txn *t,
         return true;
     }
     if (how == SPECULATE_LEAVES) {
-        if (txn_may_forward(e, &t->to))
+        if (txn_may_forward(&t->to))
             defer_or_forward(e, t, outcome.vshard);
         else
             deliver_error(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
@@ -513,7 +513,7 @@ static const char *refusal_of_queued_txn(nd_engine *e, txn *t, bool alone)
     if (!alone && progress_is_overdue(e, &t->to, t->start_ms) && needs_other_leader(e, t))
         return e->texts[ND_TEXT_DEPOSED];
     if (t->wide && !alone)
-        return distributed_txns_enabled(e) ? TXN_DISTRIBUTED : e->texts[ND_TEXT_GROUPS];
+        return TXN_DISTRIBUTED;
     if (t->ask.is_run && may_have_timed_out(e, t->start_ms))
         return e->texts[ND_TEXT_TRYAGAIN];
     return NULL;
@@ -645,7 +645,7 @@ void txns_forward_to_new_leader(nd_engine *e, batch *b)
     while (b->txns) {
         txn *t = b->txns;
         b->txns = t->next;
-        if (txn_may_forward(e, &t->to) && !progress_is_overdue(e, &t->to, b->start_ms))
+        if (txn_may_forward(&t->to) && !progress_is_overdue(e, &t->to, b->start_ms))
             defer_or_forward(e, t, e->groups[b->group].first);
         else
             deliver_error(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
@@ -698,7 +698,7 @@ static void handle_watch_request(nd_engine *e, const vshard_request *req)
             error = txn_find_leader(e, &t, &(command){req->row, vshard, 2, (nd_arg[]){req->argv[0], req->argv[i]}});
         spans_vshards |= i > 1 && vshard != queued.vshard;
         is_locked |= locks_block_watched_key(e, vshard, &req->argv[i]);
-        lacks_lease |= g && !holds_leader_lease(g) && txn_may_forward(e, req->to);
+        lacks_lease |= g && !holds_leader_lease(g) && txn_may_forward(req->to);
         queued.vshard = vshard;
     }
     const bool is_away = t.away != ND_VSHARD_NONE;

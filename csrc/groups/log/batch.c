@@ -184,7 +184,7 @@ static uint64_t receipt_tag_of(const nd_engine *e, const group *g, const vshard_
 {
     if (req->row != e->slice_row)
         return req->to->tag;
-    const bool has_results = g->shared && e->level >= ND_LEVEL_RECEIPTS && req->argv[2].len;
+    const bool has_results = g->shared && req->argv[2].len;
     return has_results ? slice_receipt_tag(&req->argv[1], req->vshard) : 0;
 }
 

@@ -66,7 +66,7 @@ static uint64_t tag_for_sending(const nd_engine *e, const forward_cmd *k)
 {
     if (is_guest(k))
         return k->req.to.tag;
-    return is_write(k) && !k->is_step && e->level >= ND_LEVEL_RECEIPTS ? e->last_tag : 0;
+    return is_write(k) && !k->is_step ? e->last_tag : 0;
 }
 
 static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
@@ -244,8 +244,7 @@ static void review_for_new_leader(nd_engine *e, group *g)
     g->away.reviewed = g->term;
     for (forward_cmd *k = g->away.first; k; k = k->next)
         progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
-    if (e->level >= ND_LEVEL_RECEIPTS)
-        abandon_commands(e, g, 0);
+    abandon_commands(e, g, 0);
 }
 
 /* Returns the question about a write in doubt. The write's id is the token of that call, and its top bit the part. */

@@ -11,10 +11,9 @@
  * When the connection breaks or another leader is known, the writes in flight are in doubt. The sender asks the present
  * leader about each one's tag (questions.h). A write that has a receipt gets its reply.
  * One without is sent again under a new tag, unless the leader's receipts are younger than it; then it gets UNKNOWN.
- * Below ND_LEVEL_RECEIPTS, writes have no tags: they wait for the old leader, and get UNKNOWN if the connection breaks.
  *
  * Only the client's node sends a write to another leader, since no other knows whether the client still waits. So a
- * leader returns a write that needs the coordinator. Below ND_LEVEL_RETURNED_WRITES, it passes the write on.
+ * leader returns a write that needs the coordinator.
  *
  * A worker whose connection to the leader is down asks another member to relay the commands. That member relays only
  * while it is connected to the leader itself, and returns the commands that it could not deliver.

@@ -31,8 +31,6 @@ static void leave_reply_to_successor(const nd_engine *e, remote *r, const dest *
 
 void forward_reply_with_outcome(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
 {
-    static const char too_large[] =
-        "-ERR this reply exceeds 17 MiB: ask for fewer elements at a time, or connect to the key's leader\r\n";
     remote *r = &e->remotes[to->src & ~SRC_REMOTE];
     if (!r->up || r->origin.gen != to->gen)
         return; /* the connection broke, so the sender has already failed or retried the command */
@@ -41,12 +39,9 @@ void forward_reply_with_outcome(nd_engine *e, const dest *to, uint32_t outcome, 
         leave_reply_to_successor(e, r, to);
         return;
     }
-    for (; n > WHOLE_BYTES_MAX && e->level >= ND_LEVEL_REPLY_PARTS; p += PART_BYTES, n -= PART_BYTES)
+    for (; n > WHOLE_BYTES_MAX; p += PART_BYTES, n -= PART_BYTES)
         put_reply(r, to, TO_BE_CONTINUED, p, PART_BYTES);
-    if (n > WHOLE_BYTES_MAX)
-        put_reply(r, to, outcome, (const uint8_t *)too_large, sizeof too_large - 1);
-    else
-        put_reply(r, to, outcome, p, n);
+    put_reply(r, to, outcome, p, n);
 }
 
 void forward_reply_not_leader(nd_engine *e, const dest *to)
@@ -68,6 +63,5 @@ void forward_reply_leadership_lost(nd_engine *e, const dest *to)
 
 void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
-    if (e->level >= ND_LEVEL_PROGRESS || !is_progress_notice(p, n))
-        forward_reply_with_outcome(e, to, ANSWERED, p, n);
+    forward_reply_with_outcome(e, to, ANSWERED, p, n);
 }

@@ -13,8 +13,7 @@ const nd_cmdrow *txn_encode_request(const nd_engine *e, const txn_request *ask, 
     const nd_cmdrow *row = writes ? e->exec_row : e->read_row;
     put32(head, ask->n);
     head[4] = ask->single;
-    if (ask->is_run &&
-        e->level >= ND_LEVEL_DIVIDED_REQUESTS) /* from then on, a leader ignores flags that it does not know */
+    if (ask->is_run)
         head[4] |= REQUEST_RUN | (ask->is_first_run ? REQUEST_FIRST_RUN : 0);
     argv[0] = command_name_arg(row);
     argv[1] = (nd_arg){head, TXN_HEAD_BYTES};
@@ -98,29 +97,25 @@ bool needs_workspace(const command *c)
     return c->vshard == ND_VSHARD_NONE && !is_split_across_vshards(c) && nd_cmdrow_has_keys(c->row);
 }
 
-bool key_cache_allows_unnamed_keys(const nd_engine *e) { return e->borrow_row && e->borrow_row->level <= e->level; }
-
-bool reads_unnamed_remote_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                               uint32_t vshard)
+bool reads_unnamed_remote_keys(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard)
 {
     if (row->flags & ND_CMD_LATEST)
-        return vshard == ND_VSHARD_NONE && series_has_latest_option(argv, argc) && key_cache_allows_unnamed_keys(e);
-    return (row->flags & ND_CMD_PATTERNS) && key_cache_allows_unnamed_keys(e) &&
-           sort_may_read_other_vshards(argv, argc, vshard);
+        return vshard == ND_VSHARD_NONE && series_has_latest_option(argv, argc);
+    return (row->flags & ND_CMD_PATTERNS) && sort_may_read_other_vshards(argv, argc, vshard);
 }
 
 /* A SORT with patterns reads other keys, and the compaction rules of a time series write some. */
-bool may_use_unnamed_keys(const nd_engine *e, const txn_request *asked, const command *c)
+bool may_use_unnamed_keys(const txn_request *asked, const command *c)
 {
-    return is_script(c) || reads_unnamed_remote_keys(e, c->row, c->argv, c->argc, ND_VSHARD_NONE) ||
-           (!asked->single && (c->row->traits & ND_TRAIT_SERIES) && key_cache_allows_unnamed_keys(e));
+    return is_script(c) || reads_unnamed_remote_keys(c->row, c->argv, c->argc, ND_VSHARD_NONE) ||
+           (!asked->single && (c->row->traits & ND_TRAIT_SERIES));
 }
 
 bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask)
 {
     command c;
     for (size_t at = 0; next_command(e, ask, &at, &c);)
-        if (may_use_unnamed_keys(e, ask, &c))
+        if (may_use_unnamed_keys(ask, &c))
             return true;
     return false;
 }

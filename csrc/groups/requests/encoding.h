@@ -53,8 +53,7 @@ bool is_pipeline_separator(const command *c);
 /* Whether the command may read keys that it does not name, outside this vShard, and all nodes support running it like a
  * distributed script. Applies to SORT with patterns, and to time series reads with the LATEST option whose keys span
  * vShards. */
-bool reads_unnamed_remote_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                               uint32_t vshard);
+bool reads_unnamed_remote_keys(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard);
 /* Builds the single-key command for argv[i] of a command that runs key by key, such as MSET. Returns the number of
  * arguments in `part`. */
 uint32_t single_key_command(const command *c, uint32_t i, nd_arg part[ND_CMD_PART_ARGS], uint32_t *vshard);
@@ -67,14 +66,10 @@ const nd_cmdrow *txn_encode_request(const nd_engine *e, const txn_request *ask, 
                                     uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4]);
 txn_request txn_decode_request(const nd_arg *argv, uint32_t argc);
 bool watches_are_well_formed(const nd_arg *watches);
-/* Whether commands on cached values may use keys that they do not name, as SORT patterns and time series compaction
- * rules do. True once all nodes run a version that can fetch such keys (nd.borrow). */
-bool key_cache_allows_unnamed_keys(const nd_engine *e);
 /* Encodes the transaction as a request to the coordinator (nd.spread). The arguments are as for txn_encode_request. */
 const nd_cmdrow *coordinator_encode_request(const nd_engine *e, const txn_request *ask, bool writes,
                                             uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4]);
 /* Whether the transaction has a script, or another command that may use keys that it does not name. */
 bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask);
-bool may_use_unnamed_keys(const nd_engine *e, const txn_request *asked,
-                          const command *c); /* the same for one command */
+bool may_use_unnamed_keys(const txn_request *asked, const command *c); /* the same for one command */
 #endif

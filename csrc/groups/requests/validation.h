@@ -11,7 +11,7 @@
  * Its reply is a status byte, a u64 version, the i64 time and the u64 hash, which covers the leader's term; the results
  * follow, except for a check.
  *
- * Below ND_LEVEL_TIMED_READS, a request has no time, and a reply that is not quiet has the term in its place.
+ * A prediction's request has no time, and its reply, unless it is quiet, has the term in that place.
  */
 #ifndef ND_GROUPS_TXN_VALIDATION_H
 #define ND_GROUPS_TXN_VALIDATION_H
@@ -21,7 +21,7 @@
 #define HOW_UNTIMED_BYTES 9
 #define HOW_CHECKS 1       /* omit the results */
 #define HOW_PASSES_LOCKS 2 /* the results only serve as a prediction (scripts/reconnaissance.h) */
-#define HOW_FOR_SCRIPT 4   /* only statistics depend on it, so older versions may ignore it */
+#define HOW_FOR_SCRIPT 4   /* only statistics depend on it */
 
 #define OPTIMISTIC_TRIES 3       /* optimistic read attempts before falling back to locks */
 #define OPTIMISTIC_READ_BYTES 25 /* size of a reply without its results */
@@ -30,22 +30,22 @@
 #define QUIET_EXPIRY_MS 100 /* a quiet reply also holds for a time this much earlier than its own */
 
 typedef struct read_mark { /* what a read has seen */
-    uint64_t version, term, hash;
-    int64_t now_ms; /* 0 if unknown */
+    uint64_t version, hash;
+    int64_t now_ms;
 } read_mark;
 
 typedef struct validation { /* one attempt; zero before the first */
     uint64_t seed;
     int64_t earliest_ms, latest_ms; /* of the replies */
     int64_t floor_ms; /* the previous attempt's latest time, which lets workers whose clocks lag agree on a PTTL */
-    bool is_timed, is_quiet;
+    bool is_quiet;
 } validation;
 
 /* Begins an attempt. `is_local`: no group is replicated, and `seed` is the monotonic time. */
-void validation_begin(validation *v, uint32_t level, bool is_local, uint64_t seed);
+void validation_begin(validation *v, bool is_local, uint64_t seed);
 /* Returns a request's first argument, in `how`. Commands that choose at random differ by `draw`. */
 nd_arg validation_encode(const validation *v, uint8_t flags, uint32_t draw, uint8_t how[HOW_BYTES]);
 read_mark validation_record_read(validation *v, const uint8_t reply[OPTIMISTIC_READ_BYTES]);
 bool validation_needs_checks(const validation *v);
-bool validation_check_agrees(const validation *v, const read_mark *seen, const uint8_t reply[OPTIMISTIC_READ_BYTES]);
+bool validation_check_agrees(const read_mark *seen, const uint8_t reply[OPTIMISTIC_READ_BYTES]);
 #endif

@@ -26,7 +26,7 @@ static const char *halt_group(nd_engine *e, uint32_t number)
 bool damage_handle_corrupt_collection(nd_engine *e, nd_cmd *c, size_t before)
 {
     const nd_guard *guard = &e->guard;
-    const bool halts = e->level >= ND_LEVEL_REPAIRS && guard->vshard < ND_VSHARDS;
+    const bool halts = guard->vshard < ND_VSHARDS;
     const char *error = halts ? halt_group(e, group_number_of_vshard(e, guard->vshard)) : TOO_EARLY;
     nd_store_forbid_writes(e->store, false);
     if (!guard->stopped || (c->fatal && c->fatal != ND_STORE_BARRED))

@@ -18,8 +18,8 @@ static inline bool disk_damage_in_group(const nd_engine *e, const group *g)
  * the true replies, so other nodes and the coordinator get none from this one. */
 static inline bool disk_damage_needs_successor(const nd_engine *e, uint32_t vshard)
 {
-    return __builtin_expect(disk_has_damage(e), 0) && e->level >= ND_LEVEL_RECEIPTS &&
-           vshard_group(e, vshard)->shared && disk_damage_in_group(e, vshard_group(e, vshard));
+    return __builtin_expect(disk_has_damage(e), 0) && vshard_group(e, vshard)->shared &&
+           disk_damage_in_group(e, vshard_group(e, vshard));
 }
 
 /* As halted_vshard_error, for a request of the coordinator, which repeats it after a temporary error. */

@@ -64,7 +64,7 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
                 .lacks = LACKS_NOTHING,
                 .parts_bytes = 0,
                 .cold = e->cold,
-                .all_indexed = e->level >= ND_LEVEL_UNLABELLED ? e->all_indexed : NULL,
+                .all_indexed = e->all_indexed,
                 .reach = e->reach,
                 .guard = damage_prepare_guard(e, row->flags & ND_CMD_WRITE, apply_level_for_write(e)),
                 .waits = NULL};

@@ -26,8 +26,7 @@
 #define MIXED_BATCHES_MAX 2 /* a call whose batch was dissolved so often no longer joins unrelated ones */
 #define LOCK_ALL_ROUND 4    /* after so many runs that lack keys, a batch locks all vShards */
 #define KEY_ROUNDS_MAX 64
-#define OLD_KEY_ROUNDS_MAX 1024 /* below ND_LEVEL_RECONNAISSANCE, where a round may find only one key */
-#define MANY_KEYS 1024          /* a void run that finds so many keys is faster than reading them one by one */
+#define MANY_KEYS 1024     /* a void run that finds so many keys is faster than reading them one by one */
 #define FIRST_MISSES_MAX 8 /* after so many runs that each reach another large value, a reconnaissance finds the rest */
 #define SHARED_ROUNDS_MAX \
     16 /* after so many runs with misses, the scripts before the next miss commit without the rest */
@@ -89,9 +88,7 @@ static void enqueue_job(nd_engine *e, batch_member *job)
 
 void distributed_submit_transaction(nd_engine *e, const txn_request *ask, const dest *to)
 {
-    batch_member *job = batch_member_new(e, ask, to);
-    job->alone = ask->watches.len && e->level < ND_LEVEL_BATCHES;
-    enqueue_job(e, job);
+    enqueue_job(e, batch_member_new(e, ask, to));
 }
 
 void distributed_submit_script(nd_engine *e, const nd_arg *argv, uint32_t argc, const dest *to)
@@ -178,7 +175,7 @@ static bool may_lock_by_key(nd_engine *e, const txn_batch *b)
     for (const batch_member *job = b->first; job; job = job->next)
         if ((job->history && job->history->unpredicted) || !use_only_named_keys(e, &job->ask))
             return false;
-    return e->level >= ND_LEVEL_BATCHES;
+    return true;
 }
 
 void distributed_begin_script_batch(nd_engine *e, dist_txn *s)
@@ -283,7 +280,7 @@ static const char *load_lock_replies(nd_engine *e, dist_txn *s)
         p->at = 0;
         p->awaited = false;
     }
-    for (batch_member *job = s->batch->first; job && s->batch->checks_each_watch; job = job->next)
+    for (batch_member *job = s->batch->first; job && !s->is_conditional; job = job->next)
         job->watch_failed = batch_member_watch_failed(e, s, job, j->now_ms);
     for (uint32_t i = 0; i < j->keys_requested && !error; i++) {
         key_copy *c = &cs->v[j->keys.v[i]];
@@ -433,8 +430,7 @@ static const char *build_participant_writes(nd_engine *e, dist_txn *s, size_t *s
         bytes *writes = &s->parts[places[k->vshard] - 1u].commands;
         const bool large = k->logs_value && large_results_must_stage(e, s, k, &logged);
         const char *error = k->logs_value && !large ? key_cache_write_back(e, cs, k, writes, s->error) : NULL;
-        if (large ||
-            (workspace_is_size_error(error) && e->level >= ND_LEVEL_STAGING)) { /* a dump can exceed its pages */
+        if (large || workspace_is_size_error(error)) { /* a dump can exceed its pages */
             s->error[0] = 0;
             list_push(&j->large, j->keys.v[i]);
             *size += INSTALL_BYTES + k->name.len;
@@ -471,7 +467,7 @@ static void request_more_locks(nd_engine *e, dist_txn *s)
     uint16_t vshards[ND_VSHARDS], again[ND_VSHARDS];
     uint32_t again_n = 0;
     const uint32_t had = s->n;
-    if (s->scripts->key_rounds >= LOCK_ALL_ROUND && had < ND_VSHARDS && e->level >= ND_LEVEL_RECONNAISSANCE)
+    if (s->scripts->key_rounds >= LOCK_ALL_ROUND && had < ND_VSHARDS)
         add_all_vshards(e, s);
     request_more_keys(e, s);
     for (uint32_t i = 0; i < had; i++)
@@ -611,9 +607,8 @@ static void find_more_keys(nd_engine *e, dist_txn *s)
 {
     distributed_batch *j = s->scripts;
     const uint32_t found = j->keys.n - j->keys_requested;
-    const bool is_upgraded = e->level >= ND_LEVEL_RECONNAISSANCE;
-    if (++j->key_rounds > (is_upgraded ? KEY_ROUNDS_MAX : OLD_KEY_ROUNDS_MAX)) {
-        fail_batch(e, s, is_upgraded ? KEYS_KEEP_CHANGING : e->texts[ND_TEXT_NEWER]);
+    if (++j->key_rounds > KEY_ROUNDS_MAX) {
+        fail_batch(e, s, KEYS_KEEP_CHANGING);
         return;
     }
     if (j->key_rounds > 1 && found < MANY_KEYS)

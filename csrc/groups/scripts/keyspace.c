@@ -166,25 +166,22 @@ static int compare_u64(const void *a, const void *b) { return (get64(a) > get64(
 
 static bool is_list_cursor(uint64_t cursor) { return cursor >= ND_VSHARDS && cursor / ND_VSHARDS >> HASH_BITS == 0; }
 
-/* Below ND_LEVEL_SCRIPT_SCAN_STEPS, positions and cursors are plain hashes. */
-static uint64_t position_of_key(const nd_engine *e, const nd_arg *key)
+static uint64_t position_of_key(const nd_arg *key)
 {
     const uint64_t hash = nd_rowhash_key(key->ptr, key->len);
-    return e->level < ND_LEVEL_SCRIPT_SCAN_STEPS ? hash : nd_vshard_of_key(key) << HASH_BITS | hash % (1u << HASH_BITS);
+    return nd_vshard_of_key(key) << HASH_BITS | hash % (1u << HASH_BITS);
 }
 
-static uint64_t position_of_cursor(const nd_engine *e, uint64_t cursor)
+static uint64_t position_of_cursor(uint64_t cursor)
 {
-    if (e->level < ND_LEVEL_SCRIPT_SCAN_STEPS)
-        return cursor;
     return cursor % ND_VSHARDS << HASH_BITS | (is_list_cursor(cursor) ? cursor / ND_VSHARDS : 0);
 }
 
 /* Returns the cursor after the first `end` keys. Between two vShards, it suits both ways of scanning. */
-static uint64_t cursor_after(const nd_engine *e, const scan_order *o, size_t end)
+static uint64_t cursor_after(const scan_order *o, size_t end)
 {
     const uint64_t next = end < o->n ? o->keys[end] >> OFFSET_BITS : 0, vshard = next >> HASH_BITS;
-    if (next == 0 || e->level < ND_LEVEL_SCRIPT_SCAN_STEPS)
+    if (next == 0)
         return next;
     return o->keys[end - 1] >> OFFSET_BITS >> HASH_BITS < vshard ? vshard
                                                                  : next % (1u << HASH_BITS) * ND_VSHARDS + vshard;
@@ -202,7 +199,7 @@ static const scan_order *scan_order_of(nd_engine *e, const nd_arg *list)
     bytes_add(&all, &(scan_order){.next = t->scans, .list = list->ptr}, sizeof(scan_order));
     for (size_t at = first ? (size_t)(first - list->ptr) : list->len, end = at; next_listed_key(list, &end, &key);
          at = end) {
-        const uint64_t place = position_of_key(e, &key) << OFFSET_BITS | at;
+        const uint64_t place = position_of_key(&key) << OFFSET_BITS | at;
         bytes_add(&all, &place, 8);
     }
     t->scans = (scan_order *)all.p;
@@ -228,17 +225,17 @@ static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *ra
     size_t first = 0, end = o->n;
     while (first < end) {
         const size_t middle = (first + end) / 2;
-        if (o->keys[middle] >> OFFSET_BITS < position_of_cursor(e, range->cursor))
+        if (o->keys[middle] >> OFFSET_BITS < position_of_cursor(range->cursor))
             first = middle + 1;
         else
             end = middle;
     }
-    end = e->level >= ND_LEVEL_SCRIPT_CURSORS && count < o->n - first ? first + count : o->n;
+    end = count < o->n - first ? first + count : o->n;
     while (end < o->n && o->keys[end] >> OFFSET_BITS == o->keys[end - 1] >> OFFSET_BITS)
         end++;
     char cursor[ND_I64_CHARS];
     nd_reply_array(reply, 2);
-    nd_reply_bulk(reply, cursor, nd_print_i64(cursor, (int64_t)cursor_after(e, o, end)));
+    nd_reply_bulk(reply, cursor, nd_print_i64(cursor, (int64_t)cursor_after(o, end)));
     nd_reply_array(reply, end - first);
     for (size_t i = first; i < end; i++) {
         nd_arg key = {list->ptr, 0};
@@ -271,8 +268,7 @@ static void abort_for_key_listing(nd_engine *e, const bytes *request)
 static bool reply_with_scan_step(nd_engine *e, const nd_arg *argv, uint32_t argc, uint64_t cursor, nd_reply *reply)
 {
     script_run *t = &e->script->run;
-    if (!(t->call->flags & CALL_UNLISTED) || e->level < ND_LEVEL_SCRIPT_SCAN_STEPS || is_list_cursor(cursor) ||
-        t->scan_calls++ >= STEPS_MAX)
+    if (!(t->call->flags & CALL_UNLISTED) || is_list_cursor(cursor) || t->scan_calls++ >= STEPS_MAX)
         return false;
     bytes request = {0};
     nd_arg step;
@@ -346,7 +342,7 @@ bool keyspace_may_restart_script(const nd_engine *e, const conn *c, const script
 {
     const bool is_alone = c->head == c->tail && !c->piped && !c->quiet && !c->tracker;
     return needs_key_listings(e, call) && is_alone && !c->lists_final && has_room_for_key_listing(c) &&
-           !monitor_is_active(e) && e->level >= ND_LEVEL_UNLISTED_SCRIPTS;
+           !monitor_is_active(e);
 }
 
 bool keyspace_take_request(conn *c, const uint8_t *reply, size_t n)

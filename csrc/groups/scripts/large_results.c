@@ -94,8 +94,6 @@ static bool check_for_refusal(large_results *r)
 
 bool large_results_must_stage(nd_engine *e, const dist_txn *s, const key_copy *key, size_t *logged)
 {
-    if (e->level < ND_LEVEL_STAGING)
-        return false;
     large_results *r = s->batch->first->large;
     const value v = measure_value(e, key);
     uint64_t size = v.estimate > v.size ? v.estimate : v.size;

@@ -196,7 +196,7 @@ static nd_arg run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg 
     char error[WORKSPACE_ERROR_BYTES];
     borrowed_keys keys = {0};
     const command c = {.row = row, .argv = argv, .argc = argc};
-    const bool rewritten = replay_can_rewrite_command(e, row);
+    const bool rewritten = replay_can_rewrite_command(row);
     bytes writes = {0}, events = {0};
     nd_reply values;
     borrowed_add_command_keys(e, &keys, row, argv, argc);
@@ -204,8 +204,7 @@ static nd_arg run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg 
     nd_reply_init(&values);
     values.resp = 2;
     workspace *w = workspace_acquire(e, e->script->run.setup.now_ms);
-    const bool stages = e->level >= ND_LEVEL_STAGING;
-    w->partials.allowance = stages ? (int64_t)e->coordinator->stage_bytes * LOCAL_FACTOR : INT64_MAX;
+    w->partials.allowance = (int64_t)e->coordinator->stage_bytes * LOCAL_FACTOR;
     const char *problem = load_keys(e, w, &keys, &values, error);
     const bool changed = !problem && !e->fatal && workspace_run_recorded(e, w, &c, reply, rewritten ? NULL : &events);
     const nd_arg result = {reply->buf, (uint32_t)reply->len};
@@ -218,7 +217,7 @@ static nd_arg run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg 
                            e->script->run.effects.len + writes.len > TXN_BYTES_MAX;
     workspace_release(e, w);
     nd_arg large = {0};
-    if (stages && too_large) {
+    if (too_large) {
         large = keys.v[0].name;
     } else if (problem) {
         speculate_abort_with_refusal(e, problem);

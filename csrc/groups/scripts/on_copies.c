@@ -105,7 +105,7 @@ static void dispatch_keyed_command(nd_engine *e, key_cache *cs, const borrowed_k
         workspace_run(e, &cs->workspace, row, argv, argc, reply);
     else if (splits || (!apart && !is_unrepeatable(row)))
         speculate_run_parts(e, row, splits ? ND_VSHARD_NONE : keys->v[0].vshard, argv, argc, reply);
-    else if (!logs_value && replay_can_rewrite_command(e, row))
+    else if (!logs_value && replay_can_rewrite_command(row))
         run_and_log_rewritten(e, cs, &c, reply);
     else if (!multikey_run_as_steps(e, row, argv, argc, reply))
         run_and_log_values(e, cs, keys, &c, reply);

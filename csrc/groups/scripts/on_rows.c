@@ -121,7 +121,7 @@ static nd_called check_key_access(nd_engine *e, const nd_cmdrow *row, const nd_a
         *several |= n > 0 && of_key != *vshard;
         *vshard = n == 0 ? of_key : *vshard;
     }
-    if (reads_unnamed_remote_keys(e, row, argv, argc, *several ? ND_VSHARD_NONE : *vshard))
+    if (reads_unnamed_remote_keys(row, argv, argc, *several ? ND_VSHARD_NONE : *vshard))
         return stop_for_missing_key(e, &argv[1]);
     return ND_CALL_DONE;
 }

@@ -68,10 +68,7 @@ struct optimistic_script {
 
 /* ---- predictions ---- */
 
-static bool is_enabled(const nd_engine *e)
-{
-    return (e->cfg.workers > 1 || e->shared_n) && distributed_txns_enabled(e) && !monitor_is_active(e);
-}
+static bool is_enabled(const nd_engine *e) { return (e->cfg.workers > 1 || e->shared_n) && !monitor_is_active(e); }
 
 bool optimistic_admits_call(nd_engine *e, const nd_script *script)
 {
@@ -189,7 +186,7 @@ void optimistic_on_reply(optimistic_script *o, const dest *to, const uint8_t *p,
     if (n < OPTIMISTIC_READ_BYTES || p[0] == '-')
         o->needs_locks = true; /* the coordinator retries, or finds the error for the client */
     else if (a->validating)
-        a->has_conflict |= !validation_check_agrees(&o->s->validation, &r->seen, p);
+        a->has_conflict |= !validation_check_agrees(&r->seen, p);
     else
         record_reply(o, r, p, n);
     if (--a->awaited == 0 || o->needs_locks)
@@ -307,7 +304,7 @@ static nd_called run_command(nd_engine *e, const command *c, nd_reply *reply, ch
     /* The coordinator's copy of a collection has its own order, so a cursor must always meet the same of the two. */
     if (!(c->row->flags & (ND_CMD_READ | ND_CMD_FAST)) || (c->row->traits & ND_TRAIT_CURSOR) ||
         (several && !speculate_splits_by_key(c->row, c->argc, true)) ||
-        reads_unnamed_remote_keys(e, c->row, c->argv, c->argc, vshard)) {
+        reads_unnamed_remote_keys(c->row, c->argv, c->argc, vshard)) {
         speculate_stop(e, SPECULATE_CHANGES);
     } else if (several) {
         nd_arg *own = malloc(c->argc * sizeof *own); /* `argv` may be e->argv, which a local read overwrites */
@@ -352,7 +349,7 @@ static void begin_attempt(optimistic_script *o)
     clear_attempt(&o->a);
     o->a.seed = random_seed_for_read(o->e);
     const bool is_local = !o->e->shared_n;
-    validation_begin(&o->s->validation, o->e->level, is_local, is_local ? nd_clock_ns(CLOCK_MONOTONIC) : o->a.seed);
+    validation_begin(&o->s->validation, is_local, is_local ? nd_clock_ns(CLOCK_MONOTONIC) : o->a.seed);
 }
 
 static void swap_called_commands(optimistic_script *o)

@@ -242,7 +242,7 @@ static void load_replies(reconnaissance *r)
 reconnaissance *reconnaissance_new(nd_engine *e, dist_txn *s)
 {
     distributed_batch *j = s->scripts;
-    reconnaissance *r = e->level >= ND_LEVEL_RECONNAISSANCE ? calloc(1, sizeof *r) : NULL;
+    reconnaissance *r = calloc(1, sizeof *r);
     if (!r)
         return NULL;
     r->e = e;

@@ -7,9 +7,9 @@
 
 #define MEMBERS_MAX 65536 /* in one command */
 
-bool replay_can_rewrite_command(const nd_engine *e, const nd_cmdrow *row)
+bool replay_can_rewrite_command(const nd_cmdrow *row)
 {
-    return row->key_streams || ((row->traits & ND_TRAIT_POPS_MEMBERS) && workspace_copies_pages(e));
+    return row->key_streams || (row->traits & ND_TRAIT_POPS_MEMBERS);
 }
 
 static void encode_each_stream(const command *c, bytes *writes)

@@ -53,7 +53,6 @@ typedef struct txn_batch {
     bool judged;            /* its commit record waits for what its locks find */
     bool mixes;             /* so do all its members */
     bool has_unrelated;     /* a script has joined it that conflicts with no earlier one */
-    bool checks_each_watch; /* its lock requests have TERMS_EACH_WATCH */
     bool dissolved;         /* the batch was aborted, though no member is at fault */
     bool troubled;          /* all its members wait for a group that does not answer, so dissolving it would not help */
     bool stranded;          /* it only waits for the release of a lock whose vShard is away, as of the last tick */

@@ -83,7 +83,7 @@ static receipt planned_receipt(uint64_t tag, bool has_reply, const bytes *reply)
 
 static uint64_t assign_tag(nd_engine *e, batch_member *m)
 {
-    const bool is_own = m->writes && !(m->to.src & SRC_REMOTE) && e->level >= ND_LEVEL_RECEIPTS;
+    const bool is_own = m->writes && !(m->to.src & SRC_REMOTE);
     m->own_tag = is_own ? ++e->last_tag : 0;
     return m->writes && !is_own ? m->to.tag : m->own_tag;
 }

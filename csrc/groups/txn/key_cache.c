@@ -82,7 +82,7 @@ void key_cache_begin_script_run(nd_engine *e, key_cache *cs, list *keys, uint64_
     workspace_open(e, &cs->workspace, now_ms);
     partials_begin_run(&cs->workspace.partials, holder);
     cs->reach = (nd_reach){on_key_accessed, cs};
-    cs->workspace.reach = key_cache_allows_unnamed_keys(e) ? &cs->reach : NULL;
+    cs->workspace.reach = &cs->reach;
     cs->runs++;
     cs->keys = keys;
     cs->dry_run = holder == 0;
@@ -148,9 +148,8 @@ void key_cache_end_script_run(nd_engine *e, key_cache *cs, bool keep_changes)
 
 void key_cache_encode_fetch(const nd_engine *e, const key_copy *c, bytes *reads)
 {
-    const nd_cmdrow *row = key_cache_allows_unnamed_keys(e) ? e->borrow_row : e->copy_row;
     const nd_arg version = {(const uint8_t *)&c->version, 8};
-    workspace_request_value_with_command(e, row, &c->name, &version, reads);
+    workspace_request_value_with_command(e, e->borrow_row, &c->name, &version, reads);
 }
 
 const char *key_cache_load_reply(nd_engine *e, key_cache *cs, key_copy *c, uint64_t holder, uint64_t version,

@@ -561,7 +561,7 @@ static void apply_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
     const bool is_valid = is_open && held.open != ND_LOCK_VOID;
     const bool holds = is_valid && (of_batch || watches_are_unchanged(e, &watched, held.now_ms));
     const bool busy = nd_tx_cmp(&held.last, &tx) < 0;
-    const bool replaced = nd_tx_cmp(&held.last, &tx) > 0 && e->level >= ND_LEVEL_BATCHES;
+    const bool replaced = nd_tx_cmp(&held.last, &tx) > 0;
     const int64_t locked_ms =
         replaced ? nd_lock_timestamp_of_txn(e->store, vshard, &tx) : held.now_ms; /* the page is in memory */
     reply->len = 0;

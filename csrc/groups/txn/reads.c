@@ -26,7 +26,7 @@ void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
     uint8_t buffer[HOW_BYTES];
     const uint32_t id = s->id, n = s->n;
     if (what == ASK_OPTIMISTIC_READ)
-        validation_begin(&s->validation, e->level, !e->shared_n,
+        validation_begin(&s->validation, !e->shared_n,
                          e->shared_n ? s->began_ms + s->id : nd_clock_ns(CLOCK_MONOTONIC));
     const nd_arg how = validation_encode(&s->validation, what == ASK_CHECK ? HOW_CHECKS : 0, 0, buffer);
     txn_progress_renew(e, &s->to, &s->began_ms, dist_txn_now(e));
@@ -67,7 +67,7 @@ static bool take_reply(dist_txn *s, participant *p, uint32_t what, const uint8_t
         return false;
     ND_ASSERT(n >= OPTIMISTIC_READ_BYTES);
     if (what == ASK_CHECK)
-        return validation_check_agrees(&s->validation, &p->seen, answer);
+        return validation_check_agrees(&p->seen, answer);
     p->seen = validation_record_read(&s->validation, answer);
     participant_results(p, answer + OPTIMISTIC_READ_BYTES, n - OPTIMISTIC_READ_BYTES);
     return true;

@@ -31,14 +31,6 @@ static void append_command(const nd_engine *e, bytes *to, const char *name, cons
     log_encode(to, row->id, (uint16_t)nd_vshard_of_key(key), argv, 3);
 }
 
-/* Whether the command deletes a compaction rule, and must first send the target series the aggregated buckets that it
- * has not received yet. */
-static bool must_flush_pending_buckets(const nd_engine *e, const element_move *m)
-{
-    const nd_cmdrow *row = nd_cmdtab_find(e->tab, &(nd_arg){(const uint8_t *)"nd.ts.unsent", 12}, 1);
-    return m->n_rest == 0 && row->level <= e->level;
-}
-
 /* Appends a write that gives the target series the aggregated samples that the deleted rule has not delivered yet, if
  * the source's replies `from` include them. Returns false if reading them failed, with the error in e->reply. */
 static bool flush_buckets_to_target(nd_engine *e, const element_move *m, const bytes *from, bytes *target)
@@ -63,7 +55,7 @@ static bool flush_buckets_to_target(nd_engine *e, const element_move *m, const b
 void series_rule_add_reads(const nd_engine *e, const element_move *m, bytes *from, bytes *to)
 {
     append_command(e, from, "nd.ts.ends", &m->from, &m->to);
-    if (must_flush_pending_buckets(e, m))
+    if (m->n_rest == 0) /* the rule is deleted, so its target gets the buckets that it has not received yet */
         append_command(e, from, "nd.ts.unsent", &m->from, &m->to);
     append_command(e, to, "nd.ts.ends", &m->to, &m->from);
 }

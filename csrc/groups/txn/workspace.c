@@ -85,13 +85,6 @@ void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max)
     e->coordinator->copy_bytes_max = bytes_max;
 }
 
-bool workspace_copies_pages(const nd_engine *e) { return e->pages_row && e->pages_row->level <= e->level; }
-
-static bool should_record_keyspace_events(const nd_engine *e)
-{
-    return e->notify->classes && workspace_copies_pages(e);
-}
-
 void workspace_open(nd_engine *e, workspace *w, int64_t now_ms)
 {
     if (!w->store)
@@ -172,7 +165,7 @@ bool workspace_run_recorded(nd_engine *e, workspace *w, const command *c, nd_rep
     e->reach = w->reach;
     (void)nd_store_take_modified_flag(w->store);
     partials_begin_command(&w->partials, c->row);
-    if (events && writes && should_record_keyspace_events(e))
+    if (events && writes && e->notify->classes)
         run_and_record_events(e, c, &when, reply, events);
     else
         run(e, c->row, ND_VSHARD_PRIVATE, c->argv, c->argc, &when, reply);
@@ -204,8 +197,7 @@ void workspace_request_value_with_command(const nd_engine *e, const nd_cmdrow *r
     const nd_arg argv[5] = {
         command_name_arg(row), *key, *version, {(const uint8_t *)&e->coordinator->copy_bytes_max, 4}, text_arg("")};
     /* A command on several keys uses all of a string that it only reads. */
-    const bool sparse = e->level >= ND_LEVEL_SPARSE_COPIES && version->len;
-    log_encode(reads, row->id, (uint16_t)nd_vshard_of_key(key), argv, !workspace_copies_pages(e) ? 3 : sparse ? 5 : 4);
+    log_encode(reads, row->id, (uint16_t)nd_vshard_of_key(key), argv, version->len ? 5 : 4);
 }
 
 void workspace_request_value(const nd_engine *e, const borrowed_key *key, bytes *reads)
@@ -296,9 +288,9 @@ static void encode_write(const nd_engine *e, const borrowed_key *key, bytes *wri
     char expires[24];
     nd_arg argv[6];
     const coordinator *all = e->coordinator;
-    const nd_cmdrow *row = should_record_keyspace_events(e) ? all->silent_restore_row : all->restore_row;
+    const nd_cmdrow *row = e->notify->classes ? all->silent_restore_row : all->restore_row;
     if (key->value.len == 0)
-        row = should_record_keyspace_events(e) ? all->silent_delete_row : e->delete_row;
+        row = e->notify->classes ? all->silent_delete_row : e->delete_row;
     build_restore_args(e, key, expires, argv);
     argv[0] = command_name_arg(row);
     log_encode(writes, row->id, key->vshard, argv, key->value.len ? 6 : 2);

@@ -50,9 +50,6 @@ void borrowed_add_command_keys(const nd_engine *e, borrowed_keys *keys, const nd
                                uint32_t argc);
 void borrowed_drop_duplicates(borrowed_keys *keys);
 
-/* Whether all nodes support partial copies and logged events. */
-bool workspace_copies_pages(const nd_engine *e);
-
 /* Creates the workspace's scratch store if there is none, and sets the time for key expiry. */
 void workspace_open(nd_engine *e, workspace *w, int64_t now_ms);
 void workspace_free(workspace *w);

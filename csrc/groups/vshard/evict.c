@@ -286,11 +286,9 @@ static void submit_eviction(nd_engine *e, pass *p, const evict_candidate *c)
 {
     evictor *x = e->evictor;
     const dest nowhere = {.conn = CONN_CALL, .src = SRC_LOCAL};
-    /* Log a plain delete until all nodes know the eviction command: an older node would halt its replica on it. */
-    const nd_cmdrow *row = e->evict_row->level <= e->level ? e->evict_row : e->delete_row;
+    const nd_cmdrow *row = e->evict_row;
     const nd_arg argv[2] = {command_name_arg(row), {c->key, c->len}};
     submit_write(e, &(vshard_request){row, c->vshard, 2, argv, &nowhere}, NULL);
-    e->m->keys_evicted += row != e->evict_row; /* apply counts evictions, but cannot recognize a plain delete as one */
     p->marks[c->hash % MARKS / 64] |= 1ull << c->hash % 64;
     p->deleted++;
     p->is_done = c->has_pages || p->deleted == BATCH_KEYS_MAX;

@@ -67,7 +67,7 @@ static void request_applied_indexes(nd_engine *e, group *g, uint64_t bound_us)
 {
     follower_reads *all = e->follower_reads;
     remote *leader = g->leader && g->leader != e->member ? remote_find_or_add(e, g->leader) : NULL;
-    if (!leader || !all->row || all->row->level > e->level || e->leaving)
+    if (!leader || !all->row || e->leaving)
         return;
     follower_read_request *last = &all->asks[leader - e->remotes];
     const uint64_t now_us = nd_clock_us(), age_us = now_us - last->asked_us;

@@ -1,4 +1,4 @@
-"""MGET, JSON.MGET, EXISTS, TOUCH, DEL and UNLINK on the shared port, for keys in several groups of a cluster.
+"""Runs a command on keys of several vShards, for SORT and search.
 
 Each vShard gets its own request and the replies are merged, so the command is not atomic. Invariant: if one part fails,
 its error is the reply; keys that other parts deleted stay deleted. Does I/O: it waits for the parts.
@@ -39,15 +39,6 @@ async def sum_per_vshard(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.encode(sum(int(reply[1:-2]) for _, reply in await _call_per_vshard(ctx, argv, [])), ctx.resp)
 
 
-async def mget(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    return resp.encode(await fetch_values(ctx, argv, []), ctx.resp)
-
-
-async def json_mget(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    """JSON.MGET key … path: returns the value at the path in each document."""
-    return resp.encode(await fetch_values(ctx, argv[:-1], argv[-1:]), ctx.resp)
-
-
 async def fetch_values(ctx: HandlerContext, argv: list[bytes], shared: list[bytes]) -> list[resp.Value]:
     """Returns each key's value, or None for a missing key. Raises ReplyError."""
     found = await _call_per_vshard(ctx, argv, shared)
@@ -61,6 +52,3 @@ async def fetch_values(ctx: HandlerContext, argv: list[bytes], shared: list[byte
             assert value is None or isinstance(value, bytes)
             answers[place - 1] = value
     return answers
-
-
-HANDLERS = {"mget": mget, "json.mget": json_mget} | dict.fromkeys(("exists", "touch", "del", "unlink"), sum_per_vshard)
