@@ -8,6 +8,7 @@
 #include <math.h>
 
 #include "base/trig.h"
+#include "commands/old_entries.h"
 
 #define STEPS 26
 #define LATITUDE_MAX 85.05112878
@@ -74,7 +75,7 @@ typedef struct trigonometry {
 static const trigonometry *trigonometry_for(const nd_cmd *c)
 {
     static const trigonometry portable = {nd_sin, nd_cos, nd_asin}, of_host = {sin, cos, asin};
-    return c->level >= ND_LEVEL_PORTABLE_DISTANCES ? &portable : &of_host;
+    return old_entry_uses_host_trigonometry(c->level) ? &of_host : &portable;
 }
 
 static double distance(const trigonometry *t, geo_point a, geo_point b)

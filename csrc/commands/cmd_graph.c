@@ -9,6 +9,7 @@
 #include "base/database.h"
 #include "base/slot.h"
 #include "commands/cmd_util.h"
+#include "commands/old_entries.h"
 
 #define ANCHOR_BYTES_MIN 3 /* the store reads this many bytes to see whether a row owns pages */
 #define UID_AT 3           /* behind the MessagePack headers of the array and of the uid */
@@ -58,7 +59,7 @@ static void cmd_nd_graph_set(nd_cmd *c)
 
 bool graph_may_rename(nd_cmd *c, const nd_row *anchor, const nd_arg *to, uint8_t uid[GRAPH_UID_BYTES])
 {
-    if (c->level < ND_LEVEL_GRAPH_RENAME || nd_db_of_key(to) != 0 || anchor->len < UID_AT + GRAPH_UID_BYTES) {
+    if (old_entry_cannot_rename_graphs(c->level) || nd_db_of_key(to) != 0 || anchor->len < UID_AT + GRAPH_UID_BYTES) {
         nd_reply_non_redis_error(c->reply, ERR_GRAPH_STAYS);
         return false;
     }

@@ -9,6 +9,7 @@
 #include "base/family.h"
 #include "base/slot.h"
 #include "commands/cmd_util.h"
+#include "commands/old_entries.h"
 #include "commands/series/index.h"
 #include "commands/state.h"
 #include "store/coll.h"
@@ -80,8 +81,7 @@ static uint32_t database_arg(const nd_cmd *c, uint32_t i)
 /* Whether a database with this many keys in the vShard has it to itself, so that a flush can drop all of its rows. */
 static bool is_only_database_in_vshard(const nd_cmd *c, uint32_t vshard, uint64_t keys)
 {
-    const bool has_replies =
-        c->level >= ND_LEVEL_FLUSHDB_KEEPS_REPLIES && nd_store_saved_reply_count(c->store, vshard) > 0;
+    const bool has_replies = !old_entry_flushes_replies(c->level) && nd_store_saved_reply_count(c->store, vshard) > 0;
     return !has_replies && keys == nd_store_count(c->store, vshard);
 }
 

@@ -9,6 +9,7 @@
 #include <stdarg.h>
 
 #include "commands/hash.h"
+#include "commands/old_entries.h"
 #include "commands/score.h"
 #include "store/rowhash.h"
 
@@ -167,7 +168,7 @@ nd_origin cmd_new_collection_context(nd_cmd *c)
                        c->number,
                        nd_mix64(c->seed),
                        &c->paged,
-                       c->level && c->level < ND_LEVEL_LONG_OFFSETS,
+                       old_entry_cuts_offsets(c->level),
                        c->guard,
                        c->level >= ND_LEVEL_SPARED_TABLES};
 }
@@ -299,7 +300,7 @@ static void insert_reply_header(nd_cmd *c, size_t at, char type, uint64_t n)
 void cmd_reply_per_protocol(nd_cmd *c, void (*write)(nd_cmd *c, const void *what), const void *what)
 {
     nd_reply *kept = c->reply;
-    if (kept->discard || kept->resp != ND_RESP_KEPT || c->level < ND_LEVEL_KEPT_SHAPES) {
+    if (kept->discard || kept->resp != ND_RESP_KEPT || old_entry_keeps_one_shape(c->level)) {
         write(c, what);
         return;
     }

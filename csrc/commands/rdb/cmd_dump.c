@@ -2,6 +2,7 @@
  * checksum. */
 #include "base/crc64.h"
 #include "commands/hash.h"
+#include "commands/old_entries.h"
 #include "commands/rdb/bloom.h"
 #include "commands/rdb/dump.h"
 #include "commands/rdb/outline.h"
@@ -356,13 +357,12 @@ static void read_value(nd_cmd *c, restored_value *r)
         memcpy(&version, dump->ptr + dump->len - FOOTER_BYTES, 2);
         memcpy(&crc, dump->ptr + dump->len - 8, 8);
     }
-    if (!nd_rdb_supports_version(version) || c->level < nd_rdb_apply_level_of_payload(dump) ||
+    if (!nd_rdb_supports_version(version) || (version == 15 && old_entry_predates_rdb_15(c->level)) ||
         crc != nd_crc64(0, dump->ptr, dump->len - 8)) {
         cmd_error(c, "ERR DUMP payload version or checksum are wrong");
         return;
     }
-    /* Older versions reply "Bad data format", and ONCE stores replies. */
-    const char *unsupported = c->level >= ND_LEVEL_RDB_15 ? nd_rdb_unsupported_type_name(dump->ptr[0]) : NULL;
+    const char *unsupported = old_entry_predates_rdb_15(c->level) ? NULL : nd_rdb_unsupported_type_name(dump->ptr[0]);
     if (unsupported && version > ND_RDB_VERSION) {
         char text[96];
         snprintf(text, sizeof text, "ERR the payload is %s, which the node cannot read", unsupported);
@@ -379,7 +379,7 @@ static void read_value(nd_cmd *c, restored_value *r)
         r->type = ND_TYPE_VECTORS;
         taken = rdb_vset_measure(dump->ptr + 1, (uint64_t)size);
     } else if (dump->ptr[0] == RDB_MODULE && rdb_is_bloom(dump->ptr + 1, (uint64_t)size) &&
-               c->level >= ND_LEVEL_BLOOM) {
+               !old_entry_refuses_bloom(c->level)) {
         r->type = ND_TYPE_BLOOM;
         taken = rdb_bloom_measure(dump->ptr + 1, (uint64_t)size);
     } else if (r->type == ND_TYPE_STREAM)

@@ -45,12 +45,6 @@ enum {
 
 bool nd_rdb_supports_version(uint32_t version) { return version <= VERSION_REDIS_MAX || version == VERSION_VALKEY; }
 
-uint8_t nd_rdb_apply_level_of_payload(const nd_arg *dump)
-{
-    const uint8_t *version = dump->len > 10 ? dump->ptr + dump->len - 10 : NULL; /* a checksum of 8 bytes follows */
-    return version && version[0] == 15 && version[1] == 0 ? 11 : 0;
-}
-
 const char *nd_rdb_unsupported_type_name(uint32_t type)
 {
     return type == ARRAY                                               ? "an array"

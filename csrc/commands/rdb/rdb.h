@@ -30,9 +30,6 @@ int64_t nd_rdb_to_commands(uint32_t type, const uint8_t *p, uint64_t n, const ui
 void nd_rdb_free(uint8_t *p);
 /* cffi:end */
 
-/* Returns the lowest apply level that accepts the format version of a DUMP payload. */
-uint8_t nd_rdb_apply_level_of_payload(const nd_arg *dump);
-
 /* Receives one element, valid during the call. List, set or string: a. Hash: a → b, with its expiry or 0 in `score`.
  * Sorted set: a and its score. Return false to stop. */
 typedef bool (*nd_rdb_fn)(void *ctx, const nd_arg *a, const nd_arg *b, double score);

@@ -1,5 +1,6 @@
 /* stream_store.c: RESTORE of a stream: a dumped value is measured first, and then becomes the stream of a key. */
 #include "commands/rdb/stream.h"
+#include "commands/old_entries.h"
 
 #include <errno.h>
 
@@ -39,8 +40,7 @@ int64_t rdb_stream_measure(const nd_cmd *c, uint32_t type, const uint8_t *p, uin
                                         skip_group, detect_unowned_entries, skip_pending};
     const int64_t taken = rdb_stream_read(type, p, n, &visitor);
     *large = m.size > BYTES_MAX;
-    return m.unowned && type == RDB_STREAM_5 && c->level != 0 && c->level < ND_LEVEL_UNOWNED_IN_DUMPS ? -EBADMSG
-                                                                                                      : taken;
+    return m.unowned && type == RDB_STREAM_5 && old_entry_refuses_unowned(c->level) ? -EBADMSG : taken;
 }
 
 typedef struct restored_stream { /* the stream being restored */
@@ -77,7 +77,7 @@ static void restore_consumer(void *ctx, const nd_arg *name, const consumer_state
 {
     restored_stream *m = ctx;
     const nd_arg empty = {(const uint8_t *)"", 0};
-    if (m->level < ND_LEVEL_STREAM_CLAIMS)
+    if (old_entry_predates_stream_claims(m->level))
         m->consumer = consumer_put(&m->s, m->group.number, name ? name : &empty, who->seen_ms, who->seen_ms);
     else
         m->consumer = name ? consumer_put(&m->s, m->group.number, name, who->seen_ms, who->active_ms) : *who;

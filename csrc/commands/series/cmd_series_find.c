@@ -235,7 +235,7 @@ static void run_label_query(nd_cmd *c, uint32_t db, uint8_t resp, uint32_t from,
     nd_reply_free(&q.part);
 }
 
-/* Parses [FROM vshard] command …. With FROM (apply level 8), the reply covers only a slice of the group. */
+/* Parses [FROM vshard] command …. With FROM, the reply covers only a slice of the group. */
 static void run_resumable_query(nd_cmd *c)
 {
     const uint32_t db = (uint32_t)cmd_arg_in_range(c, 1, 0, ND_DATABASES - 1, ERR_SYNTAX);

@@ -4,6 +4,7 @@
  * the label, big-endian, its bytes, the same of the value, and the series' key with its database.
  */
 #include "commands/series/index.h"
+#include "commands/old_entries.h"
 
 #define OWN_NUMBERS 0x80000000u /* a flag in the command's number that gives index pages their own names */
 #define STALE_CHECKS 2          /* entries checked for staleness whenever one is added */
@@ -81,7 +82,7 @@ static bool is_entry_current(const series_extra *x, const series_label *label)
 static uint32_t indexed_labels(const nd_cmd *c, const series_extra *x, const series_label **labels)
 {
     *labels = x->n_labels ? x->labels : &no_label;
-    return x->n_labels ? x->n_labels : c->level >= ND_LEVEL_UNLABELLED;
+    return x->n_labels ? x->n_labels : !old_entry_skips_unlabelled(c->level);
 }
 
 /* ---- changes ---- */
@@ -101,7 +102,7 @@ static void remove_stale_entries(nd_cmd *c, nd_coll *h, uint64_t rank)
         memcpy(copy, p.elem.key.ptr, p.elem.key.len);
         const nd_arg entry = {copy, p.elem.key.len}, key = decode_entry(&entry, &label);
         const bool there = open_with_labels(c, c->vshard, &key, &s, &x);
-        if (there && (x.n_labels || c->level >= ND_LEVEL_UNLABELLED) && is_entry_current(&x, &label))
+        if (there && (x.n_labels || !old_entry_skips_unlabelled(c->level)) && is_entry_current(&x, &label))
             rank++;
         else if (nd_coll_find(h, ND_TREE_MAIN, &entry, &p))
             nd_coll_remove(h, &p, 1);

@@ -3,7 +3,7 @@
  * The index is a collection beside clients' rows. Its entries are hints: the series' own labels decide, so deleting a
  * series without series_index_remove is harmless. Stale entries are removed when others are added near them.
  *
- * A series without labels has one entry with an empty label and value, from ND_LEVEL_UNLABELLED on. Older ones have
+ * A series without labels has one entry with an empty label and value, unless an old entry made it. Then it has
  * none, so a search for them scans the vShard's keys, until one scan has shown that the index lists all.
  */
 #ifndef ND_COMMANDS_SERIES_INDEX_H

@@ -1,5 +1,6 @@
 /* prometheus.c: see prometheus.h. */
 #include "commands/series/prometheus.h"
+#include "commands/old_entries.h"
 
 #include <math.h>
 
@@ -9,7 +10,7 @@
 /* A quick test that rules out most other series. */
 static bool may_be_metric(const nd_cmd *c, const nd_arg *key)
 {
-    return c->level >= ND_LEVEL_PROMETHEUS && key->len > METRICS_HASH_CHARS &&
+    return !old_entry_predates_prometheus(c->level) && key->len > METRICS_HASH_CHARS &&
            key->ptr[key->len - METRICS_HASH_CHARS - 1] == ':';
 }
 

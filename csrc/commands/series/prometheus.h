@@ -1,4 +1,4 @@
-/* prometheus.h: how the series of remote write differ from others, from ND_LEVEL_PROMETHEUS on.
+/* prometheus.h: how the series of remote write differ from others, except in old entries.
  *
  * Such a series is recognized by its key, which is a hash of its labels (series/remotewrite.h). So it needs no stored
  * flag, whichever version created it, and its sender needs no further command.

@@ -6,6 +6,7 @@
  */
 #ifndef ND_COMMANDS_SERIES_SERIES_H
 #define ND_COMMANDS_SERIES_SERIES_H
+#include "commands/old_entries.h"
 #include "commands/typed.h"
 #include "series/coldpart.h"
 #include "series/remotewrite.h"
@@ -90,14 +91,11 @@ sample series_last_sample(series *s);
 int64_t series_retention_start(const series *s, sample last);
 /* From apply level 8 on, a series with rules keeps every bucket whole that reaches into its retention. Clients do not see the older
  * samples of such a bucket, but the rule counts them. ON_DUPLICATE also overrides IGNORE from that level on. */
-static inline bool series_uses_legacy_semantics(const nd_cmd *c)
-{
-    return c->level != 0 && c->level < ND_LEVEL_WHOLE_BUCKETS;
-}
+static inline bool series_uses_legacy_semantics(const nd_cmd *c) { return old_entry_cuts_buckets(c->level); }
 /* Returns a computed value as it is stored. The sign of a NaN such as inf - inf depends on the processor. */
 static inline double series_portable_value(const nd_cmd *c, double v)
 {
-    return v != v && c->level >= ND_LEVEL_PROMETHEUS ? __builtin_nan("") : v;
+    return v != v && !old_entry_predates_prometheus(c->level) ? __builtin_nan("") : v;
 }
 /* Adds a sample, resolving a duplicate by the policy. Returns false if that refuses it. `last` is series_last_sample(s). */
 bool series_add(series *s, sample last, int64_t ts, double v, series_policy policy);

@@ -10,7 +10,7 @@
 void series_table_list(nd_cmd *c);
 /* nd.series 0 2 MATCH vshard first [label value] …: like LIST, for the series that have these labels and a sample at or
  * after `first`. Each key is followed by an array of all names and values.
- * nd.series 0 2 MATCHSETS vshard first [label count value …] …, from apply level 14 on, allows several values for a label. */
+ * nd.series 0 2 MATCHSETS vshard first [label count value …] … allows several values for a label. */
 void series_table_match(nd_cmd *c, bool has_sets);
 /* nd.series 0 2 PAGE samples resume first last key …: the samples between two times, series by series, of the first one from `resume` on. The
  * reply has three strings: the number of samples (u32) of each series that was begun, all times (i64), and all values (f64). The last series

@@ -1,5 +1,6 @@
 /* cmd_stream.c: the commands about a stream's entries: adding, reading ranges, trimming. Replies and errors are those of Redis 7.0. */
 #include "commands/stream/refs.h"
+#include "commands/old_entries.h"
 
 /* ---- trimming ---- */
 
@@ -90,7 +91,7 @@ static uint64_t trim_acked(const nd_cmd *c, stream *s, const trim *t, const stre
     uint64_t gone = 0;
     const uint64_t n = stream_refs_find_acked(s, refs, looks, most, &runs);
     for (uint64_t i = 0; i < n; gone += runs[i++].n) {
-        const uint64_t step = c->level >= ND_LEVEL_STREAM_TRIMS ? runs[i].n : 1;
+        const uint64_t step = old_entry_predates_stream_trims(c->level) ? 1 : runs[i].n;
         for (uint64_t done = 0; done < runs[i].n; done += step)
             cmd_remove_range(&s->h, first + runs[i].from - gone, step);
     }

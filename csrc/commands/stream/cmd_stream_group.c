@@ -1,5 +1,6 @@
 /* cmd_stream_group.c: XGROUP, and the commands on pending entries: XACK, XNACK, XPENDING, XCLAIM, XAUTOCLAIM. */
 #include "commands/stream/group.h"
+#include "commands/old_entries.h"
 
 /* ---- XGROUP ---- */
 
@@ -50,7 +51,7 @@ static stream_id parse_group_id(nd_cmd *c, const stream *s, uint32_t i)
 static int64_t clamp_entries_read(const nd_cmd *c, const stream *s, int64_t given)
 {
     const bool too_many = given > 0 && (uint64_t)given > s->meta.added;
-    return too_many && c->level >= ND_LEVEL_STREAM_CLAIMS ? (int64_t)s->meta.added : given;
+    return too_many && !old_entry_predates_stream_claims(c->level) ? (int64_t)s->meta.added : given;
 }
 
 static void cmd_xgroup_create(nd_cmd *c)
@@ -79,7 +80,7 @@ static void cmd_xgroup_setid(nd_cmd *c)
     open_group(c, &s, &g, false, true);
     const bool is_end = cmd_is_word(cmd_arg(c, 4), "-") || cmd_is_word(cmd_arg(c, 4), "+");
     const stream_id last =
-        is_end && c->level >= ND_LEVEL_STREAM_TRIMS ? stream_arg_bound(c, 4, false) : parse_group_id(c, &s, 4);
+        is_end && !old_entry_predates_stream_trims(c->level) ? stream_arg_bound(c, 4, false) : parse_group_id(c, &s, 4);
     if (cmd_stopped(c))
         return;
     g.last = last;

@@ -1,5 +1,6 @@
 /* cmd_stream_read.c: XREAD and XREADGROUP. They never wait: blocking.c runs them when there is something to read. */
 #include "commands/stream/group.h"
+#include "commands/old_entries.h"
 
 #define ERR_DOLLAR \
     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by " \
@@ -189,7 +190,7 @@ static source check_group_stream(nd_cmd *c, const read_options *r, uint32_t key,
 /* Whether nothing was removed between the group's last entry and this one, so that its counter goes up by one. */
 static bool follows_without_gap(const nd_cmd *c, stream *s, const group_state *g, stream_id first, stream_id id)
 {
-    if (c->level < ND_LEVEL_STREAM_TRIMS)
+    if (old_entry_predates_stream_trims(c->level))
         return !stream_has_deletions_from(s, id);
     return stream_id_compare(g->last, first) >= 0 && !stream_has_deletions_from(s, g->last);
 }
@@ -335,7 +336,8 @@ static void reply_pending(nd_cmd *c, stream *s, const read_options *r, uint32_t 
         bytes += stream_reply_entry(c, s, &entry.elem);
         if (pending_find(s, group, id, &p)) {
             p.delivered_ms = c->now_ms;
-            p.times = c->level < ND_LEVEL_STREAM_CLAIMS ? (uint32_t)(p.times + 1) : p.times + (p.times < INT64_MAX);
+            p.times =
+                old_entry_predates_stream_claims(c->level) ? (uint32_t)(p.times + 1) : p.times + (p.times < INT64_MAX);
             pending_assign(s, group, id, &p);
         }
     }

@@ -1,5 +1,6 @@
 /* group.c: see group.h. */
 #include "commands/stream/group.h"
+#include "commands/old_entries.h"
 
 #define NAMED_KEY_BYTES (5 + STREAM_NAME_BYTES_MAX)
 #define IDLE_PREFIX_BYTES 14 /* key bytes before the id */
@@ -213,7 +214,7 @@ consumer_state consumer_touch(const nd_cmd *c, stream *s, uint32_t group, const 
     consumer_state who = {.active_ms = CONSUMER_NEVER_ACTIVE};
     consumer_find(s, group, name, &who);
     who.seen_ms = c->now_ms;
-    if (active || c->level < ND_LEVEL_STREAM_CLAIMS)
+    if (active || old_entry_predates_stream_claims(c->level))
         who.active_ms = c->now_ms;
     consumer_store(s, group, name, &who);
     return who;
@@ -222,7 +223,7 @@ consumer_state consumer_touch(const nd_cmd *c, stream *s, uint32_t group, const 
 void consumer_record_empty_poll(const nd_cmd *c, stream *s, uint32_t group, const nd_arg *name)
 {
     consumer_state who;
-    if (c->level < ND_LEVEL_STREAM_CLAIMS)
+    if (old_entry_predates_stream_claims(c->level))
         return;
     if (!consumer_find(s, group, name, &who) || who.seen_ms <= c->now_ms - POLL_NOTED_MS)
         consumer_touch(c, s, group, name, false);

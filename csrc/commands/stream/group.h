@@ -5,6 +5,7 @@
  */
 #ifndef ND_COMMANDS_STREAM_GROUP_H
 #define ND_COMMANDS_STREAM_GROUP_H
+#include "commands/old_entries.h"
 #include "commands/stream/stream.h"
 
 #define STREAM_NAME_BYTES_MAX 4096 /* longest name of a group or consumer */
@@ -33,7 +34,7 @@ typedef struct __attribute__((packed)) pending_state {
 /* Returns the highest delivery count that a write of this apply level stores. */
 static inline uint64_t pending_delivery_count_max(uint32_t level)
 {
-    return level < ND_LEVEL_STREAM_CLAIMS ? UINT32_MAX : INT64_MAX;
+    return old_entry_predates_stream_claims(level) ? UINT32_MAX : INT64_MAX;
 }
 
 /* Returns the delivery time that clients see. */

@@ -17,6 +17,7 @@
  */
 #ifndef ND_DAMAGE_H
 #define ND_DAMAGE_H
+#include "commands/old_entries.h"
 #include "engine/engine.h"
 
 /* cffi:begin */
@@ -27,7 +28,7 @@ uint32_t nd_engine_damaged_groups(nd_engine *e, uint32_t *groups);
 /* Prepares the guard that detects damaged collections while the next command runs. */
 static inline nd_guard *damage_prepare_guard(nd_engine *e, bool writes, uint32_t level)
 {
-    e->guard = (nd_guard){.counts = !writes || level >= ND_LEVEL_REPAIRS,
+    e->guard = (nd_guard){.counts = !writes || !old_entry_trusts_counts(level),
                           .repairs = writes && e->entry_level,
                           .changes = nd_store_change_count(e->store)};
     return &e->guard;
