@@ -250,7 +250,6 @@ void conn_end_wait(nd_engine *e, conn_waits *who, enum wait_for kind); /* takes 
 void conn_resume_queue(nd_engine *e, uint32_t queue);                  /* does so for the whole queue, in order */
 void conn_update_epoll(nd_engine *e, conn *c);
 bool conn_has_output_room(const nd_engine *e, const conn *c);       /* whether another reply fits the output limit */
-bool dest_is_gone(const nd_engine *e, const dest *to);              /* whether nobody would get the reply */
 void conn_save_command(conn *c, const nd_arg *argv, uint32_t argc); /* copies the command to py_argv */
 /* Returns true if the connection is idle. Otherwise keeps the command, to be dispatched again when it is. */
 bool conn_is_idle_else_defer_command(conn *c, const nd_arg *argv, uint32_t argc);

@@ -1,6 +1,7 @@
 /* divided.c: see divided.h. */
 #include "turn/divided.h"
 
+#include "groups/coordinator/intake.h"
 #include "groups/coordinator/route.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/shares.h"
@@ -22,7 +23,8 @@ static bool may_divide(nd_engine *e, const txn_request *request, bool writes)
     return txn_sender_may_divide(&shape);
 }
 
-txn_request divided_prepare_request(nd_engine *e, conn *c, uint32_t seq, const txn_request *request, bool writes)
+/* Returns the request's shares, or else the request itself. */
+static txn_request divide_request(nd_engine *e, conn *c, uint32_t seq, const txn_request *request, bool writes)
 {
     bytes *shares = &e->coordinator->shares;
     txn_request kept = *request, sent = *request;
@@ -37,6 +39,20 @@ txn_request divided_prepare_request(nd_engine *e, conn *c, uint32_t seq, const t
     sent.commands = bytes_view(shares);
     sent.divided = true;
     return sent;
+}
+
+void route_transaction(nd_engine *e, conn *c, uint32_t seq, const txn_request *request, bool writes,
+                       bool is_distributed, routed_request *routed)
+{
+    if (!is_distributed) {
+        const nd_cmdrow *row = txn_encode_request(e, request, writes, routed->head, routed->argv);
+        routed->cmd = (command){row, routed->cmd.vshard, 4, routed->argv};
+        return;
+    }
+    routed->distributed = divide_request(e, c, seq, request, writes);
+    routed->worker = coordinator_worker(e, writes, &routed->distributed);
+    const nd_cmdrow *row = coordinator_encode_request(e, &routed->distributed, writes, routed->head, routed->argv);
+    routed->cmd = (command){row, ND_COORDINATOR_VSHARD, 4, routed->argv};
 }
 
 void divided_merge_reply(nd_engine *e, conn *c, uint32_t seq, const uint8_t **p, size_t *n)

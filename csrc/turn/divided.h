@@ -8,9 +8,18 @@
 #include "clients/conn.h"
 #include "groups/requests/encoding.h"
 
-/* Returns what to send to the coordinator for the reply slot `seq`: the request's shares, or else the request itself. The
- * result is valid until the next call. */
-txn_request divided_prepare_request(nd_engine *e, conn *c, uint32_t seq, const txn_request *request, bool writes);
+typedef struct routed_request { /* a request as it travels, and the worker that takes it */
+    command cmd;
+    uint32_t worker;
+    txn_request distributed; /* as it is sent to the coordinator */
+    uint8_t head[TXN_HEAD_BYTES];
+    nd_arg argv[4];
+} routed_request;
+
+/* Encodes the transaction of the reply slot `seq` as routed->cmd, which is valid until the next call. The caller has set the
+ * worker and the vShard of its keys. A distributed one goes to the coordinator instead, as shares if it can. */
+void route_transaction(nd_engine *e, conn *c, uint32_t seq, const txn_request *request, bool writes,
+                       bool is_distributed, routed_request *routed);
 /* Takes the reply for one of the connection's slots. Replaces the results of shares by the client's reply. */
 void divided_merge_reply(nd_engine *e, conn *c, uint32_t seq, const uint8_t **p, size_t *n);
 void divided_free(conn *c);

@@ -177,26 +177,16 @@ static bool has_first_key(const conn *c) { return c->multi && c->multi->worker !
 static bool submit_transaction(nd_engine *e, conn *c, const txn_request *request, bool writes, bool needs_locks,
                                uint32_t worker, uint32_t vshard)
 {
-    txn_request sent;
-    if (needs_locks) {
-        sent = divided_prepare_request(e, c, c->tail, request, writes);
-        request = &sent;
-        worker = coordinator_worker(e, writes, request);
-        vshard = ND_COORDINATOR_VSHARD;
-    }
-    if (worker != e->cfg.self && worker != NO_WORKER) {
-        uint8_t head[TXN_HEAD_BYTES];
-        nd_arg argv[4];
-        const nd_cmdrow *row =
-            (needs_locks ? coordinator_encode_request : txn_encode_request)(e, request, writes, head, argv);
-        return front_forward(e, c, worker, ALL_SLOTS, &(command){row, vshard, 4, argv});
-    }
+    routed_request routed = {.cmd.vshard = vshard, .worker = worker};
+    route_transaction(e, c, c->tail, request, writes, needs_locks, &routed);
+    if (routed.worker != e->cfg.self && routed.worker != NO_WORKER)
+        return front_forward(e, c, routed.worker, ALL_SLOTS, &routed.cmd);
     bool log_is_full = writes && write_must_wait(e, e->exec_row);
     if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
     const dest to = pipeline_begin_request(e, c, ALL_SLOTS, writes);
     if (needs_locks)
-        coordinator_submit(e, request, writes, &to);
+        coordinator_submit(e, &routed.distributed, writes, &to);
     else
         txn_submit(e, request, &to);
     if (log_is_full) /* an inline command is always taken: the one after it waits */

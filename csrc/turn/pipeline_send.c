@@ -10,14 +10,6 @@
 #include "turn/front.h"
 #include "turn/pipeline_impl.h"
 
-typedef struct routed_request {
-    command cmd;
-    uint32_t worker;
-    txn_request distributed; /* as it is sent to the coordinator */
-    uint8_t head[TXN_HEAD_BYTES];
-    nd_arg argv[4];
-} routed_request;
-
 /* Whether later commands were sent first. Their replies wait for this one, so it must not wait for the room that they take. */
 static bool holds_back_later_replies(const conn *c, const operation *o)
 {
@@ -40,18 +32,11 @@ bool pipeline_may_start(nd_engine *e, conn *c, const operation *o, uint64_t busy
 
 static void route_request(nd_engine *e, conn *c, const operation *o, const outgoing *out, routed_request *routed)
 {
-    const bool writes = out->traits & TRAIT_WRITES;
     routed->cmd = o->cmd;
     routed->worker = nd_routing_table_lookup(e->page, o->cmd.vshard).here - 1u;
-    if (out->traits & TRAIT_DISTRIBUTED) {
-        routed->distributed = divided_prepare_request(e, c, o->seq, out->transaction, writes);
-        routed->worker = coordinator_worker(e, writes, &routed->distributed);
-        routed->cmd = (command){coordinator_encode_request(e, &routed->distributed, writes, routed->head, routed->argv),
-                                ND_COORDINATOR_VSHARD, 4, routed->argv};
-    } else if (out->transaction) {
-        routed->cmd = (command){txn_encode_request(e, out->transaction, writes, routed->head, routed->argv),
-                                o->cmd.vshard, 4, routed->argv};
-    }
+    if (out->transaction)
+        route_transaction(e, c, o->seq, out->transaction, out->traits & TRAIT_WRITES, out->traits & TRAIT_DISTRIBUTED,
+                          routed);
 }
 
 /* Returns the operation whose rows are fetched together with those of `o`, or NULL. */
