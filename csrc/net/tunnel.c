@@ -117,8 +117,7 @@ static bool is_probe(const uint8_t *data, uint32_t len) { return len == sizeof P
 bool nd_tunnel_on_udp(nd_tunnel *t, const uint8_t *data, uint32_t len)
 {
     const bool probe = is_probe(data, len);
-    t->peer_sends_probes |= probe;
-    t->hears_udp |= probe || !t->peer_sends_probes;
+    t->hears_udp |= probe;
     return probe;
 }
 
@@ -137,12 +136,8 @@ uint32_t nd_tunnel_receive(nd_tunnel *t, nd_udp_datagram *out, uint32_t room, ui
         if (t->in_len - at - LENGTH_BYTES < len)
             break;
         t->peer_hears_udp |= len == 0;
-        if (is_probe(t->in + at + LENGTH_BYTES, len)) {
-            t->hears_udp &= t->peer_sends_probes; /* what came before the first probe may have been small */
-            t->peer_sends_probes = true;
-        } else if (len && count < room) {
+        if (len && count < room && !is_probe(t->in + at + LENGTH_BYTES, len))
             out[count++] = (nd_udp_datagram){t->in + at + LENGTH_BYTES, len, sender};
-        }
         at += LENGTH_BYTES + len;
     }
     t->in_delivered = at;

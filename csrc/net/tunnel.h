@@ -1,8 +1,7 @@
 /* tunnel.h: carries a UDP socket's datagrams for one peer over a TCP connection too, for networks that drop UDP.
  *
  * Each datagram follows its length, a little-endian u16. An empty one says that its sender receives the peer's UDP.
- * A probe is a datagram of zeros, of the size that QUIC needs. Once a peer has sent one through the tunnel, only
- * probes count as its UDP. Version 0.8.0 sends none, so any of its datagrams counts.
+ * A probe is a datagram of zeros, of the size that QUIC needs. Only probes count as a peer's UDP.
  * Nothing waits: a datagram that the connection has no room for is lost, as on any network. This is in C because turns
  * send and receive without Python. nodedb_node/transport/tunnels.py opens and closes the connections.
  */
@@ -19,7 +18,6 @@ typedef struct nd_tunnel {
     int fd, epoll;
     bool broken;                    /* the connection has ended, and is no longer watched */
     bool hears_udp, peer_hears_udp; /* the owner may clear these */
-    bool peer_sends_probes;
     uint32_t in_len, in_delivered, out_len;
     uint8_t in[ND_TUNNEL_BUFFER_BYTES], out[ND_TUNNEL_BUFFER_BYTES];
 } nd_tunnel;

@@ -39,11 +39,10 @@ struct line {
     uint64_t offered;  /* how many clients could be woken at the last check */
     remote_set others; /* leader: the nodes that have blocked clients */
     uint8_t type;
-    bool changed;        /* the queue is in the list blocking.changed */
-    bool unsure;         /* follower: a woken client took nothing, so query the leader again */
-    bool leader_replied; /* follower: the leader has answered the last request */
-    bool polling;        /* follower: clients are being woken without the leader's word */
-    uint8_t key[];       /* followed by the consumer group's name */
+    bool changed;  /* the queue is in the list blocking.changed */
+    bool unsure;   /* follower: a woken client took nothing, so query the leader again */
+    bool polling;  /* follower: clients are being woken without the leader's word */
+    uint8_t key[]; /* followed by the consumer group's name */
 };
 
 /* All queues of one key and type share a bucket. */
@@ -220,7 +219,7 @@ static void subscribe_at_leader(nd_engine *e, line *l)
     l->requests = b->requests;
     l->leader = send_to_member(e, leader, WAIT_QUEUE_SUBSCRIBE, l, 1, e->member, l->requests) ? leader : 0;
     l->until_us = e->now_us + RENEW_US;
-    l->unsure = l->leader_replied = false;
+    l->unsure = false;
 }
 
 /* Whether the leader is unknown or unreachable, but another member might relay a command to it. */
@@ -287,7 +286,6 @@ bool wait_queue_receive(nd_engine *e, uint32_t member, uint8_t kind, const nd_ar
         handle_subscription(e, l, flag, member, b);
     } else if (kind == WAIT_QUEUE_NOTIFY && g && l->first) {
         l->version++;
-        l->leader_replied = true;
         wake_waiters(e, l, a, b, flag);
     } else {
         if (kind == WAIT_QUEUE_NOTIFY && g)
@@ -310,8 +308,6 @@ void wait_queue_tick(nd_engine *e)
         for (line *l = e->blocking->buckets[i]; l; l = l->next) {
             const group *g = group_if_follower(e, l);
             bool late = e->now_us >= l->until_us;
-            if (g && l->first && late && l->leader && !l->leader_replied) /* older leaders never reply, so just try */
-                wake_waiters(e, l, l->requests, UINT64_MAX, false);
             if (g && l->first && (late || l->leader != g->leader))
                 subscribe_at_leader(e, l);
             if (g && l->first)

@@ -31,7 +31,7 @@ class Kind(IntEnum):
     CONTROL = 0  # heartbeats, votes and membership: small, and always sent first
     LOG = 1  # entries of the log
     QUERY = 2  # client requests, scatter/gather and snapshots
-    BULK = 3  # only older versions use it: transport/legacy_bulk.py
+    BULK = 3  # unused, but 0.10.0 opens its stream
 
     __hash__ = int.__hash__  # every frame looks up its class, and Enum's own hash is slow
 

@@ -30,13 +30,12 @@ ANYONE = NodeId("")
 
 class Feature(IntEnum):
     """The bits of `features`. A feature is used if both sides have it. Changes to replicated state need an apply level
-    instead."""
+    instead. Bit 0 is retired."""
 
-    BULK_RESUME = 0
     HANDOVER = 1  # a new session can take over from one in use: transport/handover.py
 
 
-FEATURES = 1 << Feature.BULK_RESUME | 1 << Feature.HANDOVER
+FEATURES = 1 << Feature.HANDOVER
 
 
 class CloseReason(IntEnum):
@@ -74,10 +73,10 @@ class Hello(Struct, frozen=True, gc=False, array_like=True):
     node_id: NodeId
     generation: int
     nonce: bytes
-    cluster_epoch: int  # see Cluster.lane_epoch; 0 from tools and older versions, which are not checked
+    cluster_epoch: int  # see Cluster.lane_epoch; 0 is not checked
     lane: Process  # the sender's lane
     to_lane: Process  # the lane that it wants to reach
-    bulk: bool  # only older versions open such a connection: transport/legacy_bulk.py
+    bulk: bool  # unused; it keeps the later fields in their places
     software: str = ""
     takes_over: bool = False  # this session continues the one that the sender has in use
 
@@ -110,7 +109,7 @@ class LocalIdentity(Struct, frozen=True, gc=False):
     version_min: int = VERSION_MIN
     version_max: int = VERSION_MAX
 
-    def hello(self, to_lane: Process, bulk: bool = False, takes_over: bool = False) -> Hello:
+    def hello(self, to_lane: Process, takes_over: bool = False) -> Hello:
         return Hello(
             magic=MAGIC,
             version_min=self.version_min,
@@ -123,7 +122,7 @@ class LocalIdentity(Struct, frozen=True, gc=False):
             cluster_epoch=self.cluster_epoch,
             lane=self.lane,
             to_lane=to_lane,
-            bulk=bulk,
+            bulk=False,
             software=self.software,
             takes_over=takes_over,
         )

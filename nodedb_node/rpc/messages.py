@@ -26,10 +26,7 @@ class Type(IntEnum):
     # 9 is reserved: routed requests, which no version sent
     DISCARD = 10  # answered with an empty body; measures throughput
     STREAM = 11  # the next bytes of a connection on the mirror port: transport/streams.py
-    BULK_OPEN = 16  # 16..19: only older versions send these (transport/legacy_bulk.py)
-    BULK_CHUNK = 17
-    BULK_CREDIT = 18
-    BULK_ABORT = 19
+    # 16 to 19 are retired
     # 32..47: between members of groups
     RAFT = 32  # a Raft message: multiraft/wire.py
     COMMANDS = 34  # client commands that are forwarded to the leader: csrc/groups/queues/forward.c

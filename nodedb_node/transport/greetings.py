@@ -50,12 +50,12 @@ class Handshaker:
 
     def hello(self, key: PeerProcessKey, takes_over: bool) -> Frame:
         """Returns the first frame of a connection that we dialled."""
-        body = hello.encode(self._local.hello(key.lane, takes_over=takes_over))
+        body = hello.encode(self._local.hello(key.lane, takes_over))
         return Frame(Type.HELLO, Flag.REQUEST, Kind.CONTROL, GREETING_ID, 0, body)
 
     def reply_to_hello(self, peer: Hello, takes_over: bool) -> Frame:
         """Returns the reply to a peer's HELLO."""
-        body = hello.encode(self._local.hello(peer.lane, peer.bulk, takes_over))
+        body = hello.encode(self._local.hello(peer.lane, takes_over))
         return Frame(Type.WELCOME, Flag.REPLY, Kind.CONTROL, GREETING_ID, 0, body)
 
     def buffer_early_data(self, link: int, kind: Kind, data: bytes) -> None:
@@ -84,8 +84,6 @@ class Handshaker:
         if isinstance(version, Refusal):
             return version
         key = PeerProcessKey(peer.node_id, peer.lane)
-        if peer.bulk:
-            return AcceptedGreeting(peer, key, version, Admission(active=False))
         if refusal := self._refuse_duplicate_identity(session, peer, key, now_us):
             return refusal
         start = ProcessStart(peer.generation, peer.nonce)
@@ -122,7 +120,7 @@ class Handshaker:
         verdict = hello.validate(self._local, peer, session.certified, dialled)
         if isinstance(verdict, Refusal):
             return verdict
-        wanted = key is None or key.lane == hello.ANY_LANE or (peer.lane, peer.bulk) == (key.lane, False)
+        wanted = key is None or key.lane == hello.ANY_LANE or peer.lane == key.lane
         if peer.to_lane not in (self._local.lane, hello.ANY_LANE) or not wanted:
             return Refusal(CloseReason.IDENTITY, f"lane {peer.to_lane} is wanted, this is lane {self._local.lane}")
         return verdict

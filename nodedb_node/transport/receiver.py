@@ -15,7 +15,7 @@ from nodedb_node.rpc.frame import MESSAGE_BYTES_MAX, BadBytes, Flag, Frame, Fram
 from nodedb_node.rpc.hello import CloseReason
 from nodedb_node.rpc.messages import BULK_TYPES, Type
 from nodedb_node.rpc.status import AnyStatus, Internal, OutcomeUnknown, Overloaded
-from nodedb_node.transport import handover, legacy_bulk
+from nodedb_node.transport import handover
 from nodedb_node.transport.interface import Answer, ReceivedMessage, Spoofed, TransportHandlers
 from nodedb_node.transport.lane import FlushSchedule, PeerProcessTable, TransportStats
 from nodedb_node.transport.queues import FULL_RETRY_MS, REPLY_RESERVE_BYTES, PendingCalls, QueuedFrame
@@ -87,7 +87,7 @@ class FrameReceiver:
             if not session.greeted:
                 return
             self._stats.frames_in += 1
-            if frame.flags == ONEWAY and frame.type > FAREWELL and not session.bulk:  # the common case
+            if frame.flags == ONEWAY and frame.type > FAREWELL:  # the common case
                 self._deliver(session, frame)
             else:
                 self._dispatch_frame(session, frame)
@@ -107,10 +107,6 @@ class FrameReceiver:
                 self.on_data(successor.link, frame.kind, bytes(successor.held.by_class.pop(frame.kind)))
         elif frame.type <= FAREWELL:
             self._sessions.on_goodbye(session, frame)
-        elif session.bulk:
-            self._stats.bulk_bytes_in += len(frame.body)
-            if reply := legacy_bulk.reply_to_bulk_frame(frame):
-                self._writer.write(session, reply)
         elif flags & REPLY:
             self._on_reply(session, frame)
         elif flags == CANCEL:

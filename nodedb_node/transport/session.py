@@ -58,7 +58,6 @@ class Session:
         self.link = link
         self.dialled = dialled
         self.certified = certified
-        self.bulk = False  # an older version's bulk connection (legacy_bulk.py); it has no key
         self.state = SessionState.GREETING if dialled else SessionState.AWAITING
         self.greeted = False  # true in the states UP and DRAINING
         self.deadline_us: int | None = now_us + GREETING_US
@@ -112,8 +111,8 @@ class Session:
         )
 
     def reader(self, kind: Kind) -> FrameReader | None:
-        """Returns the frame reader of a class's stream, or None if this connection may not carry the class."""
-        if kind is not Kind.CONTROL and (kind is Kind.BULK) != self.bulk:
+        """Returns the frame reader of a class's stream, or None for the unused class."""
+        if kind is Kind.BULK:
             return None
         found = self.readers.get(kind)
         if found is None:

@@ -145,9 +145,6 @@ class SessionManager:
         self._dialler.pending.pop(session.link, None)
         session.generation, session.version, session.software = peer.generation, found.version, peer.software
         self._stats.sessions += 1
-        if peer.bulk:
-            session.bulk = True
-            return
         session.key = key
         session.can_hand_over = bool(peer.features >> Feature.HANDOVER & 1) and peer.lane != ANY_LANE
         if admission.continued is not None:

@@ -99,25 +99,3 @@ def test_older_sql_indexes_get_their_order_beside_a_writer(tmp_path: Path) -> No
         ordering.result()
         assert sql(top)[1:] == [[b"n1499"]] and client.keys("sql:index:orders:order:*")
         assert sql("CHECK TABLE orders")[1:] == []
-
-
-def test_who_waits_for_a_key_that_an_older_version_leads_gets_its_elements(tmp_path: Path) -> None:
-    """Such a leader takes no notice of who waits on other nodes."""
-    deaf = version(
-        tmp_path / "deaf",
-        "workers/shard/member_lanes.py",
-        "found = self._engine.take_remote(",
-        "found = 0 if kind == lib.ND_REMOTE_MESSAGES else self._engine.take_remote(",
-    )
-    cluster = Mixed(
-        str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", dict(BUSY_MACHINE), programs=dict.fromkeys((1, 2, 3), deaf)
-    )
-    try:
-        cluster.up()
-        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
-        with redis.Redis(port=cluster.port(1)) as one:
-            for n in range(8):
-                one.rpush(f"there{n}", "a")
-            assert [one.blpop([f"there{n}" for n in range(8)], timeout=20) is not None for _ in range(8)] == [True] * 8
-    finally:
-        down(cluster)

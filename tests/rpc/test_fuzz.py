@@ -15,10 +15,7 @@ import pytest
 
 from nodedb_node.raft import configuration
 from nodedb_node.rpc import hello, status
-from nodedb_node.rpc.frame import BadBytes, Flag, Frame, FrameError, FrameReader, Kind, encode
-from nodedb_node.rpc.messages import Type
-from nodedb_node.transport import legacy_bulk
-from tests.rpc.test_frame import golden
+from nodedb_node.rpc.frame import Flag, Frame, FrameError, FrameReader, Kind, encode
 from tests.rpc.test_words import STATUSES, bobs
 from tests.seeds import rounds
 
@@ -61,11 +58,6 @@ DECODERS = {
     "frame": Decoder(frames, (FrameError,), (framed(),)),
     "greeting": Decoder(hello.decode_hello, (), (hello.encode(bobs(software="0.1")),)),
     "status": Decoder(status.decode, (), tuple(status.encode(one) for one in STATUSES)),
-    "bulk chunk": Decoder(
-        lambda raw: legacy_bulk.reply_to_bulk_frame(Frame(Type.BULK_CHUNK, Flag.ONEWAY, Kind.BULK, 0, 0, raw)),
-        (BadBytes,),
-        (golden("bulk.chunk"),),
-    ),
     "configuration": Decoder(configuration.decode, (), (MEMBERS,)),
 }
 

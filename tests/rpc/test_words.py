@@ -32,7 +32,7 @@ def local(**other: object) -> LocalIdentity:
 
 
 def bobs(**other: object) -> Hello:
-    return local(node_id=BOB, **other).hello(Process(0), bulk=False)
+    return local(node_id=BOB, **other).hello(Process(0))
 
 
 def test_golden_hello() -> None:

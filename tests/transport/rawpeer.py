@@ -135,4 +135,4 @@ def member(stage: QuicStage, server: QuicPlayer, node: NodeId, port: int = 0, **
 
 def greeting(node: NodeId, **other: Any) -> Hello:
     fields = {"cluster_id": CLUSTER, "node_id": node, "generation": 1, "nonce": b"x" * 16, "lane": Process(0)}
-    return LocalIdentity(**{**fields, **other}).hello(Process(0), bulk=False)
+    return LocalIdentity(**{**fields, **other}).hello(Process(0))

@@ -19,7 +19,6 @@ from nodedb_node.rpc.messages import Type
 from nodedb_node.transport.interface import Answer, Message
 from nodedb_node.transport.services import RequestDispatcher
 from tests.conformance.transport import CONTROL, is_connected
-from tests.rpc.test_frame import golden
 from tests.rpc.test_fuzz import mutated
 from tests.seeds import rounds
 from tests.transport.kit import CARRIERS, NODES, Authority, QuicStage
@@ -27,7 +26,7 @@ from tests.transport.rawpeer import RawPeer, greeting, member
 
 ALICE, BOB, CAROL, DAVE = NODES[:4]
 PEERS = 60
-STREAMS = {Kind.CONTROL: 2, Kind.LOG: 6, Kind.QUERY: 10, Kind.BULK: 14}
+STREAMS = {Kind.CONTROL: 2, Kind.LOG: 6, Kind.QUERY: 10}
 
 
 def said() -> dict[Kind, list[Frame]]:
@@ -43,13 +42,6 @@ def said() -> dict[Kind, list[Frame]]:
             Frame(Type.ECHO, Flag.REPLY | Flag.ERROR, Kind.QUERY, 1, 0, b"\x92\x07\xa1x"),
             Frame(Type.ECHO, Flag.CANCEL, Kind.QUERY, 5, 0, b""),
         ],
-        Kind.BULK: [
-            Frame(Type.BULK_OPEN, Flag.REQUEST, Kind.BULK, 7, 0, golden("bulk.open")),
-            Frame(Type.BULK_OPEN, Flag.REPLY, Kind.BULK, 7, 0, golden("bulk.answer")),
-            Frame(Type.BULK_CHUNK, Flag.ONEWAY, Kind.BULK, 0, 0, golden("bulk.chunk")),
-            Frame(Type.BULK_CREDIT, Flag.ONEWAY, Kind.BULK, 0, 0, golden("bulk.credit")),
-            Frame(Type.BULK_ABORT, Flag.ONEWAY, Kind.BULK, 0, 0, golden("bulk.abort")),
-        ],
     }
 
 
@@ -62,7 +54,6 @@ def stage(request: pytest.FixtureRequest) -> Iterator[QuicStage]:
 
 def fuzz(random_: random.Random, stage: QuicStage, server: Any, number: int, port: int) -> RawPeer:
     """One peer: of a mutated greeting, or of a good one and then of mutated frames or bodies."""
-    bulk = random_.random() < 0.4
     strange = random_.random() < 0.3  # may name a generation far ahead, which would refuse all later good ones
     name = DAVE if strange else CAROL
     first = greeting(name, generation=number, nonce=random_.randbytes(16))
@@ -71,9 +62,9 @@ def fuzz(random_: random.Random, stage: QuicStage, server: Any, number: int, por
         peer.greet(mutated(random_, hello.encode(first))[:4000])
         stage.run(lambda: bool(peer.frames) or peer.closed is not None)
         return peer
-    peer.greet(msgspec.structs.replace(first, bulk=bulk))
+    peer.greet(first)
     peer.welcomed()
-    kind = Kind.BULK if bulk else random_.choice([Kind.CONTROL, Kind.QUERY])
+    kind = random_.choice([Kind.CONTROL, Kind.QUERY])
     for frame in random_.choices(said()[kind], k=6):
         raw = b"".join(encode(frame))
         if random_.random() < 0.5:

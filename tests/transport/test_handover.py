@@ -60,7 +60,7 @@ def test_a_loss_of_the_old_session_loses_no_message_in_silence(steps):
 
 
 def test_a_peer_without_the_feature_is_redialled_after_a_drain(monkeypatch):
-    monkeypatch.setattr(hello, "FEATURES", 1 << hello.Feature.BULK_RESUME)
+    monkeypatch.setattr(hello, "FEATURES", 0)
     stage = SimStage(1)
     alice, _ = connected_pair(stage)
     replace_session(alice, BOB)

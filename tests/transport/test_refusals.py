@@ -16,7 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
 from nodedb_node.native.udp import UdpSocket, bind_socket
-from nodedb_node.rpc.frame import Flag, Frame, FrameReader, Kind
+from nodedb_node.rpc.frame import Flag, Frame, Kind
 from nodedb_node.rpc.hello import VERSION_MAX, CloseReason
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import Unsupported
@@ -25,7 +25,6 @@ from nodedb_node.transport.interface import Answer, Message, PeerDown, PeerUp
 from nodedb_node.transport.pyquic import HANDSHAKES_MAX, HANDSHAKES_TURN
 from nodedb_node.transport.services import RequestDispatcher
 from tests.conformance.transport import CONTROL, connected_pair, echo, is_connected
-from tests.rpc.test_frame import golden
 from tests.transport.kit import CARRIERS, NODES, Authority, QuicPlayer, QuicStage
 from tests.transport.rawpeer import RawPeer, greeting, member
 
@@ -338,22 +337,6 @@ def test_an_unknown_type_is_unsupported_or_dropped(stage: QuicStage, server: Qui
     stage.run(lambda: len(peer.frames) == 2)
     assert (peer.frames[1].id, peer.frames[1].flags) == (5, Flag.REPLY | Flag.ERROR)
     assert services.dropped == 1 and peer.closed is None
-
-
-def test_an_older_version_s_bulk_connection_is_served_beside_its_session(stage: QuicStage, server: QuicPlayer) -> None:
-    main, bulk = greeted(stage, server), member(stage, server, ALICE)
-    bulk.greet(msgspec.structs.replace(greeting(ALICE), bulk=True))
-    assert bulk.welcomed().bulk
-    bulk.data.clear()
-    bulk.frame(Frame(Type.BULK_OPEN, Flag.REQUEST, Kind.BULK, 7, 0, golden("bulk.open")), stream=14)
-    bulk.frame(Frame(Type.BULK_CHUNK, Flag.ONEWAY, Kind.BULK, 0, 0, golden("bulk.chunk")), stream=14)
-    stage.run(lambda: len(FrameReader(Kind.BULK).feed(bytes(bulk.data))) == 2)
-    opened, credit = FrameReader(Kind.BULK).feed(bytes(bulk.data))
-    assert (opened.id, opened.flags, msgspec.msgpack.decode(opened.body)) == (7, Flag.REPLY, [0, 2 << 20])
-    assert struct.unpack("<16sQQ", credit.body) == (bytes(range(16)), 4100, 4100 + (2 << 20))
-    bulk.frame(Frame(40, Flag.ONEWAY, Kind.CONTROL, 0, 0, b"not for this connection"))
-    bulk.refused(CloseReason.GARBLED)
-    assert main.closed is None and server.handlers.events == [PeerUp(ALICE, CONTROL, 1)]
 
 
 def test_throughput_is_measured_also_against_a_version_without_discard(stage: QuicStage) -> None:
