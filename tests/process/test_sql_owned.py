@@ -813,3 +813,30 @@ def test_a_dump_cannot_overlook_a_table_and_keeps_its_enums(node, client, keys):
         (_,), (others,) = rows(dumper, listing)
         assert state(dumper, f'LOCK TABLE public."{others}" IN ACCESS SHARE MODE') == "42501"
     client.execute("DROP TABLE t; DROP TYPE plan")
+
+
+def test_what_would_have_no_effect_has_it_or_is_refused(node, client, keys):
+    client.execute("CREATE TABLE t (id serial, span interval); INSERT INTO t (span) VALUES ('1 day')")
+    for target in "SEQUENCES", "ALL":
+        client.execute("SELECT nextval('t_id_seq')")
+        client.execute(f"DISCARD {target}")
+        assert state(client, "SELECT lastval()") == "55000"
+    client.execute("SET intervalstyle = iso_8601; SET extra_float_digits = 0")
+    client.execute("UPDATE t SET span = span + interval '1 day'; INSERT INTO t (span) VALUES (interval '1 day' * 2)")
+    client.execute("CREATE TABLE p (n float(53)) WITH (prefix = 'p:'); INSERT INTO p (n) VALUES (sqrt(2))")
+    assert rows(client, "SELECT count(*) FROM t WHERE span = '2 days'") == [(2,)]
+    refused = """SELECT span::text FROM t; SELECT 'in ' || span FROM t; SELECT sqrt(2)::varchar; SELECT setseed(0.5);
+        SELECT id FROM t TABLESAMPLE SYSTEM (10); CREATE TABLE c (at timestamp(0)) WITH (prefix = 'c:')"""
+    states(client, dict.fromkeys(refused.split(";"), "0A000"))
+    client.execute("DELETE FROM p; DROP TABLE p")
+    for startup in {"replication": "database"}, {"options": "-c statement_timeout 5"}:
+        with pytest.raises(psycopg.OperationalError, match=r"replication connections|invalid startup option"):
+            psycopg.connect(host="127.0.0.1", port=node.port + 9, user="default", **startup)
+    for text in "COMMIT PREPARED 'x'", "BEGIN soon", "VACUUM t all", "SELECT setseed(0.5)":
+        with pytest.raises(redis.ResponseError):
+            keys.execute_command("SQL", text)
+    for text in "BEGIN", "ROLLBACK", "BEGIN", "CREATE TABLE c (n int)", "COMMIT", "BEGIN", "ALTER TABLE c ADD m int":
+        keys.execute_command("SQL", text)
+    with pytest.raises(redis.ResponseError, match="cannot roll back"):
+        keys.execute_command("SQL", "ROLLBACK")
+    keys.execute_command("SQL", "ROLLBACK")

@@ -38,6 +38,7 @@ class Session:
     functions_only: bool = False  # the next SYNC sends only functions
     is_replica: bool = False  # the client has introduced itself as a Redis replica
     sql_begun: str = ""  # the client's SQL BEGIN statement, kept until COMMIT or ROLLBACK
+    sql_has_defined: bool = False  # it has changed a definition since then
 
 
 class Login(Protocol):

@@ -20,6 +20,7 @@ class Dialect(Struct, frozen=True):
 
     postgres: bool = False  # PostgreSQL's semantics instead of duckdb's
     zone: str = "UTC"  # duckdb's name for the time zone
+    unprintable: tuple[str, ...] = ()  # families of types whose texts the client expects in a format that is lacking
 
 
 DUCKDB = Dialect()  # the dialect of the command SQL

@@ -21,6 +21,7 @@ from workers.engines.registry import EngineCatalog
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.ddl import Create, Drop, parse
 from workers.engines.sql.parse.scanner import (
+    DEFINING,
     QUERY_STARTS,
     SHORT_CHARS,
     STATEMENT_BYTES_MAX,
@@ -55,6 +56,7 @@ from workers.sidecar.link import Refused
 
 BEGINNINGS, ENDINGS = ("BEGIN", "START"), ("COMMIT", "END", "ROLLBACK", "ABORT")  # of a transaction
 ALL_WRITES = ("INSERT", "UPDATE", "DELETE")
+NOT_UNDONE = "ERR the SQL command cannot roll back the definitions that it has changed (use the PostgreSQL port)"
 PEEK_WORDS = 64  # leading words searched for the options of BEGIN and COMMIT
 # These statements need no scanner, which takes 7 MiB in each worker.
 PLAIN_START = re.compile(r"[ \n]*(SELECT|WITH|INSERT|UPDATE|DELETE)[ \n]", re.IGNORECASE | re.ASCII)
@@ -353,9 +355,14 @@ async def sql(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if first in QUERY_STARTS and len(text) <= SEARCHED_CHARS and not EFFECTS.search(text.lower()):
         return await ctx.sql.query(asked)
     reply = await ctx.sql.command(asked, first in (*WRITES, "TRUNCATE"))
-    if _ends_transaction(first, beginning) and not reply.startswith(b"-"):
+    if reply.startswith(b"-"):
+        return reply
+    has_defined = ctx.session.sql_has_defined or (first in DEFINING and bool(ctx.session.sql_begun))
+    ctx.session.sql_has_defined = has_defined
+    if _ends_transaction(first, beginning):
         ctx.session.sql_begun = ""
-    return reply
+        ctx.session.sql_has_defined = False
+    return resp.error(NOT_UNDONE) if has_defined and first in ("ROLLBACK", "ABORT") else reply
 
 
 async def _table_names(ctx: HandlerContext) -> bytes:

@@ -38,6 +38,7 @@ TYPES = {  # duckdb's types, each with its accepted names
     "DECIMAL": ("numeric", "decimal"),
 }
 UNSUPPORTED_TYPES = ("timetz", "cidr", "money", "xml", "bit", "varbit")
+FULL_SIZES = {"DOUBLE": [53], "TIMESTAMP": [6], "TIMESTAMP WITH TIME ZONE": [6]}  # these sizes limit nothing
 TYPE_OF = {name: kind for kind, names in TYPES.items() for name in names}
 ENDINGS = {  # words that may follow the first one of a type
     "character": ("VARYING",),
@@ -183,6 +184,8 @@ def _parse_column(pieces: TokenReader) -> Column:
     spelling, name = pieces.peek_name_as_typed(), _parse_name(pieces, "a column name")
     (type_name, sizes), options = _parse_type(pieces), dict[str, str]()
     kind = _duckdb_type(type_name, sizes)
+    if sizes not in ([], FULL_SIZES.get(kind)) and not kind.startswith(("VARCHAR", "DECIMAL")):
+        raise SqlError("0A000", f'this size of type "{type_name}" is not supported over a prefix', "leave it out")
     while option := pieces.accept_keyword(*{"PATH", "UNIT"} - options.keys()):
         options[option] = pieces.read_string(option)
     if "UNIT" in options and (options["UNIT"] not in UNITS or not kind.startswith("TIMESTAMP")):
@@ -293,6 +296,8 @@ def _parse_options(pieces: TokenReader) -> dict[str, str]:
         name = pieces.read_name("an option name")
         if name not in ("prefix", "type"):
             raise SqlError("22023", f'unrecognized parameter "{name}": use prefix and type')
+        if name in found:
+            raise SqlError("22023", f'parameter "{name}" specified more than once')
         pieces.expect("=")
         found[name] = pieces.read_string(name)
     pieces.expect(")")

@@ -28,6 +28,7 @@ REPAIRS_MAX = 100  # the most retries after errors in one text
 MESSAGE_CHARS = 200
 QUERY_STARTS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(")
 WRITES = ("INSERT", "UPDATE", "DELETE")
+DEFINING = ("CREATE", "DROP", "ALTER", "REINDEX", "COMMENT", "DO")
 HAS_NUL = "22021", "statements and parameters cannot contain the character NUL"
 LONG_RUN = re.compile(rb"(?<![-+*/<>=~!@#%^&|`?])[-+*/<>=~!@#%^&|`?]{256,}")
 RESCANNED_BYTES_MAX = 1 << 24

@@ -22,6 +22,7 @@ from workers.engines.sql.parse.dml import has_returning
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import (
+    DEFINING,
     QUERY_STARTS,
     STATEMENT_BYTES_MAX,
     WRITES,
@@ -40,6 +41,7 @@ from workers.engines.sql.pgwire.requests import (
     Commit,
     Describe,
     EncodeRows,
+    ForgetSequences,
     InferTypes,
     ListCopiedColumns,
     LoadRows,
@@ -62,7 +64,7 @@ from workers.engines.sql.pgwire.statements import (
     split_statements,
 )
 from workers.engines.sql.session.explain import executed_text
-from workers.engines.sql.session.session import DEFINING, READS
+from workers.engines.sql.session.session import READS
 from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
@@ -655,6 +657,8 @@ class Protocol:
             self._cursors.close()
             self.settings.reset("all")
             yield Unlock(None)
+        if target in ("ALL", "SEQUENCES"):
+            yield ForgetSequences()
         return Portal(f"DISCARD {target}")
 
     def _run_in_session(

@@ -96,6 +96,11 @@ class Unlock:
 
 
 @dataclass(frozen=True, slots=True)
+class ForgetSequences:
+    """Forget the values that currval and lastval give."""
+
+
+@dataclass(frozen=True, slots=True)
 class ListCopiedColumns:
     """List the columns of a COPY that names none. Reply: their names, or nothing for all. Raises SqlError."""
 
@@ -129,6 +134,7 @@ Request = (
     | RollBack
     | Rewind
     | Unlock
+    | ForgetSequences
     | Describe
     | ListCopiedColumns
     | InferTypes

@@ -40,6 +40,7 @@ from workers.engines.sql.pgwire.requests import (
     Commit,
     Describe,
     EncodeRows,
+    ForgetSequences,
     InferTypes,
     ListCopiedColumns,
     LoadRows,
@@ -52,6 +53,7 @@ from workers.engines.sql.pgwire.requests import (
     Unlock,
 )
 from workers.engines.sql.pgwire.wire import error
+from workers.engines.sql.schema.sequences import LastValues
 from workers.engines.sql.txn.marks import UNKNOWN
 from workers.engines.sql.wire import Disconnect, DrainSessions, SessionInfo, SignalOutcome, SignalSession
 from workers.tasks import Tasks
@@ -526,6 +528,8 @@ class Client(asyncio.Protocol):
             case Unlock(kept):
                 locks = self._require_dispatcher.session.locks
                 await (locks.release_all_advisory() if kept is None else locks.release_everywhere(kept))
+            case ForgetSequences():
+                self._require_dispatcher.session.transaction.last_values = LastValues()
             case Describe(text):
                 return await self._require_dispatcher.describe(text)
             case ListCopiedColumns(table):

@@ -24,6 +24,7 @@ from workers.engines.sql.session.known_settings import (
     FORMATS,
     ISOLATION,
     MODES,
+    OFF,
     READ_ONLY,
     UNIT_MS,
     is_neutral,
@@ -67,6 +68,8 @@ class SessionSettings:
 
     def __init__(self, user: str, started: dict[str, str]) -> None:
         """started: the parameters of the startup message. The client is told if it does not get its encoding."""
+        if started.get("replication", "off").lower() not in OFF:
+            raise SqlError("0A000", "replication connections are not supported")
         self._user = user
         self._now = CHANGEABLE | {name: values[0] for name, values in FIXED.items()} | {"session_authorization": user}
         self._first = dict(self._now)
@@ -86,7 +89,9 @@ class SessionSettings:
     def _interpret_values(self) -> None:
         """Derives what each statement needs. It must follow every change of the current values."""
         now = self._now
-        self.dialect, self.application_name = _dialect_for_zone(now["timezone"]), now["application_name"]
+        self._missing_formats = [name for name, form in FORMATS.items() if now[name] not in form.supported]
+        self.dialect = _dialect(now["timezone"], tuple(FORMATS[name].family for name in self._missing_formats))
+        self.application_name = now["application_name"]
         self.timeout_ms = self.duration_ms("statement_timeout")  # 0 stands for the node's limit
         self.lock_timeout_ms = self.duration_ms("lock_timeout")
         self.uses_indexes = now["enable_indexscan"] == "on"
@@ -94,7 +99,6 @@ class SessionSettings:
         self.constant_settings = [name for name in CONSTANT_SETTINGS if not is_neutral(name, now[name])]
         self.idle_ms = self.duration_ms("idle_session_timeout")
         self.idle_in_transaction_ms = self.duration_ms("idle_in_transaction_session_timeout")
-        self._missing_formats = [name for name, (_, supported, _) in FORMATS.items() if now[name] not in supported]
         if self._has_queried:
             self._freeze_transaction_modes()
         self._default_modes: dict[str, str] = {name: now[f"default_{name}"] for name in MODES}
@@ -126,7 +130,7 @@ class SessionSettings:
     def check_output_formats(self, result: pa.Table) -> None:
         """Refuses a result that the client expects in a format that the node lacks."""
         for name in self._missing_formats:
-            printed, supported, _ = FORMATS[name]
+            _, printed, supported, _ = FORMATS[name]
             if any(types.postgres_type_for_arrow(one) in printed for one in result.schema.types):
                 message = f"{name} = {self._now[name]} is not supported, and the result has a column that needs it"
                 raise SqlError("0A000", message, f"SET {name} = {supported[0]}")
@@ -264,8 +268,8 @@ class SessionSettings:
 
 
 @functools.lru_cache(64)
-def _dialect_for_zone(zone: str) -> Dialect:
-    return Dialect(True, zones.resolve_zone(zone)[1])
+def _dialect(zone: str, unprintable: tuple[str, ...]) -> Dialect:
+    return Dialect(True, zones.resolve_zone(zone)[1], unprintable)
 
 
 def _parse_transaction_modes(options: list[Tree]) -> dict[str, str]:
@@ -280,6 +284,9 @@ def _parse_startup_options(text: str) -> dict[str, str]:
         pairs = [word.removeprefix("-c").removeprefix("--").partition("=") for word in shlex.split(text)]
     except ValueError as error:
         raise SqlError("42601", f"invalid startup options: {error}") from None
+    for name, equals, _ in pairs:
+        if name and not equals:
+            raise SqlError("42601", f'invalid startup option "{name[:64]}"', "write -c name=value")
     return {name.replace("-", "_"): value for name, equals, value in pairs if equals}
 
 

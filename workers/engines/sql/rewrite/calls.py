@@ -77,6 +77,7 @@ class CallRewriter:
     def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], now: Node, is_stored: bool) -> None:
         self.now = now
         self.is_stored = is_stored
+        self.unprintable: Sequence[str] = ()  # as in Dialect
         self.binder, self._type_of, self._enums = binder, binder.type_of, enums
         self.parameter_types = dict[int, SqlType]()  # what their contexts expect
         self.extractions = list[tuple[Node, JsonPath]]()
@@ -126,6 +127,12 @@ class CallRewriter:
             if is_mixed and kind != REAL:
                 replace_node(one, cast_to(one, REAL if kind == UNTYPED else DOUBLE))
         return is_mixed
+
+    def check_printable(self, value: Node) -> None:
+        """Takes a value that becomes a text."""
+        if self.unprintable and (family := self._type_of(value).element.family) in self.unprintable:
+            message = f"the session's output format of {family} is not supported, and a cast to text needs it"
+            raise SqlError("0A000", message, "reset intervalstyle, bytea_output and extra_float_digits")
 
     def _before_cast(self, value: Node, kind: SqlType) -> Node:
         """What duckdb must cast in place of the value."""
@@ -237,6 +244,7 @@ class CallRewriter:
         """A value as an argument of a family. `beside` is the type of another argument."""
         kind = self._type_of(value)
         if family in ("printed", "output"):
+            self.check_printable(value)
             if (family, kind) == ("output", BOOLEAN):
                 return expand("left(x::VARCHAR, 1)", [value]) | {BOUND: TEXT}
             if (family, kind) == ("output", INET):

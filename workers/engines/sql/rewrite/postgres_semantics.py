@@ -122,6 +122,7 @@ class QueryContext(NamedTuple):
     is_catalog: bool = False
     row_keys: Mapping[str, tuple[str, ...]] = {}  # the columns that identify a row, by its table's folded name
     quoted: frozenset[str] = frozenset()  # the names that keep their capitals
+    unprintable: Sequence[str] = ()  # as in Dialect
 
 
 class Rewriter:
@@ -134,6 +135,7 @@ class Rewriter:
         self._spellings = Spellings(context.quoted)
         is_stored = not (context.is_strict or context.is_catalog)
         self.calls = CallRewriter(self._binder, context.enums, now, is_stored)
+        self.calls.unprintable = context.unprintable
         self._root: Node | None = None
         self._reads_catalog = False
         self._has_volatile_calls = False
@@ -266,6 +268,8 @@ class Rewriter:
         is_hidden = source["type"] == "SUBQUERY" and IS_LATERAL not in source
         scope = outer.with_relations([one._replace(is_hidden=is_hidden) for one in earlier])
         name, columns = fold_case(source.get("table_name", "")), Columns()
+        if (sample := source.get("sample")) and sample["method"] == "System" and not sample["is_percentage"]:
+            raise SqlError("0A000", "TABLESAMPLE would take the percentage for a count", "write SYSTEM (10 PERCENT)")
         match source["type"]:
             case "EMPTY":
                 return []
@@ -372,6 +376,8 @@ class Rewriter:
     def _rewrite(self, node: Node) -> Node:
         match node:
             case {"class": "CAST"}:
+                if node["type_expr"].get("type_name", "").lower() in ("text", "varchar", "bpchar"):
+                    self.calls.check_printable(node["child"])
                 return self.calls.rewrite_cast(node)
             case {"class": "COMPARISON" | "BETWEEN"} | {"type": "COMPARE_IN" | "COMPARE_NOT_IN"}:
                 self._compare(node["type"], [*child_expressions(node)])

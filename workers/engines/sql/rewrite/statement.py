@@ -167,15 +167,16 @@ def _bind_query(
     quoted = frozenset(strip_quotes(token.text) for token in tokens(query) if token.kind == "quoted")
     found = PreparedQuery(explain, query, (), (), quoted.union(*(schema.names for schema in tables.values())))
     may_set_value = "setval" in query.lower() or "u&" in query.lower()  # U&"…" can spell any name
-    suspect = FORBIDDEN.search(query) or may_set_value
+    suspect = FORBIDDEN.search(query) or may_set_value or "setseed" in query.lower()
     rewrites = dialect.postgres and statements[0].type.name == "SELECT"  # MULTI is a PIVOT, which has no tree
     has_public = bool(tables) and statements[0].type.name == "SELECT" and PUBLIC.search(query) is not None
     if not (suspect or rewrites or has_public or statements[0].named_parameters):
         return found  # the tree of a long statement is expensive
+    context = context._replace(quoted=found.quoted, unprintable=dialect.unprintable)
     try:
         (tree, uses), rewriter = (
             _parse_checked(cursor, query),
-            Rewriter(cursor, context._replace(quoted=found.quoted), string_node(Placeholder(recorder, 0))),
+            Rewriter(cursor, context, string_node(Placeholder(recorder, 0))),
         )
         if may_set_value:
             check_setval_is_reached(tree)
@@ -218,6 +219,8 @@ def _parse_checked(cursor: duckdb.DuckDBPyConnection, query: str) -> tuple[Node,
             node[IS_LATERAL] = True
         if node.get("type") == "TABLE_FUNCTION" and FORBIDDEN.fullmatch(name := node["function"]["function_name"]):
             raise SqlError("42501", f"permission denied for function {name}")
+        if fold_case(node.get("function_name", "")) == "setseed":
+            raise SqlError("0A000", "setseed is not supported: it would have no effect on later statements")
         if (name := node.get("function_name")) in SYNTAX:
             if name in OPERATORS or not (node["schema"] or data.startswith(name.encode(), node["query_location"])):
                 node[WRITTEN] = SYNTAX[name]

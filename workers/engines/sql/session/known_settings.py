@@ -104,18 +104,19 @@ UNIT_MS = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400
 class OutputFormatSetting(NamedTuple):
     """The values of a setting that chooses how some types are printed."""
 
+    family: str  # as in rewrite/sql_type.py
     printed: tuple[types.Type, ...]
     supported: tuple[str, ...]
     others: tuple[str, ...]
 
 
 FORMATS = {  # Clients set these when they connect, whether or not they will read such a type.
-    "bytea_output": OutputFormatSetting((types.BYTEA,), ("hex",), ("escape",)),
+    "bytea_output": OutputFormatSetting("bytea", (types.BYTEA,), ("hex",), ("escape",)),
     "extra_float_digits": OutputFormatSetting(
-        (types.FLOAT4, types.FLOAT8), ("1", "2", "3"), (*map(str, range(-15, 1)),)
+        "float", (types.FLOAT4, types.FLOAT8), ("1", "2", "3"), (*map(str, range(-15, 1)),)
     ),
     "intervalstyle": OutputFormatSetting(
-        (types.INTERVAL,), ("postgres",), ("postgres_verbose", "sql_standard", "iso_8601")
+        "interval", (types.INTERVAL,), ("postgres",), ("postgres_verbose", "sql_standard", "iso_8601")
     ),
 }
 

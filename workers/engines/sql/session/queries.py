@@ -336,6 +336,8 @@ class Queries:
         """The names are those that may be the query's tables."""
         state = self._state
         dialect = Dialect(True, state.dialect.zone) if scope.is_definition else state.dialect
+        if scope.is_for_storage:
+            dialect = Dialect(dialect.postgres, dialect.zone)
         names = identifiers_in_text(text) - {scope.without.lower()}
         names |= {scope.target.name.lower()} if scope.target else set()
         common = {name: rows for name, rows in self.common.items() if name in names and not scope.is_definition}

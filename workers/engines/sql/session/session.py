@@ -18,7 +18,7 @@ from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
 from workers.engines.sql.parse import dml, owned_ddl, postgres
 from workers.engines.sql.parse.locking import has_locking_clause
-from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
+from workers.engines.sql.parse.scanner import DEFINING, WRITES, identifiers_in_text
 from workers.engines.sql.parse.with_writes import write_verb
 from workers.engines.sql.plan.selects import queried_tables
 from workers.engines.sql.plan.statements import Setbacks
@@ -56,7 +56,6 @@ TRANSACTIONS = {  # command tags; the caller tracks the transaction and sets the
 }  # fmt: skip
 READS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(", "DESCRIBE", "EXPLAIN", "SUMMARIZE")
 COUNTED = {*READS, *WRITES} - {"DESCRIBE", "EXPLAIN"}
-DEFINING = ("CREATE", "DROP", "ALTER", "REINDEX", "COMMENT", "DO")
 CHANGING = (*WRITES, *DEFINING, "TRUNCATE")
 UNKNOWN_NAME = ("42703", "42P01", "42704")
 PAUSE_POLL_S = 0.05
@@ -161,10 +160,13 @@ class Session(SessionState):
             return StatementResult(accepted[0], None, notice=accepted[1])
         _refuse_missing_features(statement)
         if word in ("VACUUM", "ANALYZE"):  # tables have neither dead rows nor statistics
+            statement.raise_if_unparsed()
             return StatementResult(word, None)
         if word in (*DEFINING, "TRUNCATE", "CHECK"):
             return await self._definitions.run_table_statement(word, text)
         if word in TRANSACTIONS:
+            if statement.fields.get("kind", "").endswith("PREPARED"):
+                raise SqlError("0A000", "prepared transactions are not supported")
             if word in ("BEGIN", "START") and not identifiers_in_text(text).isdisjoint(("repeatable", "serializable")):
                 raise SqlError("0A000", "the SQL command has only the isolation level READ COMMITTED", OWN_SESSION)
             return StatementResult(TRANSACTIONS[word], None)

@@ -49,6 +49,7 @@ class QueryScope(NamedTuple):
     without: str = ""  # a table name that the query uses only as an alias
     is_definition: bool = False  # a default or a check, which has no parameters and uses PostgreSQL's semantics
     is_batch: bool = False  # a batch of a store scan, which has its own time limit
+    is_for_storage: bool = False  # its texts are stored, so the session's output formats do not apply
 
 
 Matching = tuple[list[str], list[Texts]]  # keys; their rows' other needed columns, and then the assigned values
@@ -111,7 +112,7 @@ class PrefixTableWriter:
             # Without the casts, '007' and 8 in one column would get a common type.
             rows = (", ".join(f"CAST(({one}) AS VARCHAR)" for one in row) for row in given)
             query = f"SELECT * FROM (VALUES ({'), ('.join(rows)})) AS given"
-        found = await self._select(query, QueryScope(step))
+        found = await self._select(query, QueryScope(step, is_for_storage=bool(insert.values)))
         if found.num_rows > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
         return list(map(storing.column_values_as_text, found.columns))
