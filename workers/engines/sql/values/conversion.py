@@ -59,9 +59,10 @@ EXACT = Context(prec=60, Emin=-999, Emax=999, traps=[Inexact, InvalidOperation, 
 NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d{1,4})?", re.ASCII | re.IGNORECASE)
 TIME = re.compile(
     r"(\d{4})[-/](\d\d?)[-/](\d\d?)(?:[ T](\d\d?):(\d\d)(?::(\d\d)(?:\.(\d{1,6})0*)?)?)?(?: ?([AP]M))?"
-    r"(?: ?(?:Z|UTC|GMT|([+-])(\d\d)(?::?([0-5]\d))?)| ([A-Z]+(?:/[\w+-]+){1,2}))?",
+    r"(?: ?(?:Z|UTC|GMT|([+-])(\d\d)(?::?([0-5]\d)(?::([0-5]\d))?)?)| ([A-Z]+(?:/[\w+-]+){1,2}))?",
     re.ASCII | re.IGNORECASE,
 )
+EDGE_OF_RANGE = re.compile(r"0001-12-31 ([\d:.]+-[\d:]+) BC|10000-01-01 ([\d:.]+\+[\d:]+)")
 CANONICAL = {BYTEA: r"^\\x([0-9a-f]{2})*$", UUID: "^([0-9a-f]{4}-?){8}$"}
 ISO_DATE = r"[1-9]\d{3}-\d\d-\d\d"
 
@@ -209,7 +210,7 @@ def _parse_time(text: str, default_zone: str = "") -> datetime:
     if found is None:
         raise ValueError(text)
     year, month, day, hour, minute, second = (int(part or 0) for part in found.groups()[:6])
-    fraction, half_of_day, sign, offset_hours, offset_minutes, zone_name = found.groups("")[6:]
+    fraction, half_of_day, sign, offset_hours, offset_minutes, offset_seconds, zone_name = found.groups("")[6:]
     if half_of_day:
         if not 1 <= hour <= 12:
             raise ValueError(text)
@@ -218,7 +219,8 @@ def _parse_time(text: str, default_zone: str = "") -> datetime:
         raise ValueError(text)
     clock = datetime(year, month, day, hour, minute, second, int(fraction.ljust(6, "0")), UTC)
     if sign:
-        offset_s = (int(offset_hours) * 3600 + int(offset_minutes or 0) * 60) * (-1 if sign == "-" else 1)
+        offset_s = int(offset_hours) * 3600 + int(offset_minutes or 0) * 60 + int(offset_seconds or 0)
+        offset_s *= -1 if sign == "-" else 1
     elif zone_name or (default_zone and not text.upper().endswith(("Z", "UTC", "GMT"))):
         offset_s = local_offset_s(zone_name or default_zone, _since_epoch(clock) // 1_000_000)
     else:
@@ -234,6 +236,18 @@ def respell_in_utc(text: str, default_zone: str) -> str:
         return text
     except OverflowError:  # in UTC it lies outside the years 1 to 9999, so it must not convert
         return f"{text} ({default_zone})"
+
+
+def respell_edge_of_range(text: str) -> str:
+    """Outside UTC, the first and the last hours of the years 1 to 9999 are printed with a date beyond them. Returns
+    the spelling in UTC of such a time, and any other text as it is."""
+    if found := EDGE_OF_RANGE.fullmatch(text):
+        day, shift = ("0001-01-01", -1) if found[1] else ("9999-12-31", 1)
+        with suppress(ValueError, OverflowError):
+            time = _parse_time(f"{day} {found[1] or found[2]}")
+            offset = time.utcoffset() or timedelta()
+            return (time.replace(tzinfo=UTC) + (timedelta(days=shift) - offset)).isoformat(" ")
+    return text
 
 
 def _since_epoch(time: datetime) -> int:

@@ -18,7 +18,13 @@ from workers.engines.sql.schema.column_types import OWNED_TYPES, canonical_text
 from workers.engines.sql.schema.table import INTEGERS, NUMERIC_SCALE, UNITS, Column, Command, Table
 from workers.engines.sql.schema.times import round_timestamp
 from workers.engines.sql.values import assignment, documents
-from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, convert_texts, respell_in_utc
+from workers.engines.sql.values.conversion import (
+    TIME,
+    arrow_schema_for_table,
+    convert_texts,
+    respell_edge_of_range,
+    respell_in_utc,
+)
 from workers.engines.sql.values.parameters import format_array, parse_array
 from workers.engines.sql.values.result_types import extension_type_name, unpadded_texts
 from workers.engines.sql.values.rows import encode_column, shortest_float_texts
@@ -63,6 +69,8 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
     if len(given) <= FEW_VALUES:
         with suppress(UnsupportedByPlan):
             return [None if text is None else normalize_text(text, column) for text in given]
+    if column.type == ZONED:
+        given = [text and respell_edge_of_range(text) for text in given]
     if column.type == ZONED and dialect.zone != "UTC":
         given = [text and respell_in_utc(text, dialect.zone) for text in given]
     if column.type == "TIMESTAMP" and dialect.postgres:
