@@ -151,3 +151,14 @@ def test_without_a_snapshot_no_row_is_newer_than_a_sequence_that_was_read(tmp_pa
             writer.execute("INSERT INTO orders DEFAULT VALUES")
             with pytest.raises(psycopg.errors.SerializationFailure):
                 reader.execute("SELECT * FROM orders")
+
+
+def test_a_snapshot_survives_a_new_label_but_no_renamed_one(reader, writer):
+    writer.execute("CREATE TYPE state AS ENUM ('new', 'done'); CREATE TABLE later (state state)")
+    writer.execute("INSERT INTO later VALUES ('new')")
+    reader.execute(f"{REPORT}; SELECT * FROM later")
+    writer.execute("ALTER TYPE state ADD VALUE 'busy' BEFORE 'done'")
+    assert value(reader, "SELECT max(state) FROM later") == "new"
+    writer.execute("ALTER TYPE state RENAME VALUE 'new' TO 'open'")
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        reader.execute("SELECT count(*) FROM later WHERE state = 'open'")

@@ -121,7 +121,7 @@ class ReadOnlySnapshot:
             if asyncio.get_running_loop().time() > self._until_s:
                 raise SqlError(*TOO_OLD)
             kept = self._tables.get(table.number)
-            if kept is None or kept.layout != table.layout:
+            if kept is None or kept.layout != table.layout or not _keeps_labels(kept, table):
                 raise ReadsInvalidated(f'table "{table.name}" was created or changed after the snapshot was begun')
 
     async def verify_series(self, tables: Iterable[Table]) -> None:
@@ -133,6 +133,15 @@ class ReadOnlySnapshot:
     def _end(self) -> None:
         self._has_ended.set()
         self._forget()
+
+
+def _keeps_labels(before: Table, after: Table) -> bool:
+    """Whether the labels of the table's enums still mean the same. New ones may lie between them."""
+    return all(
+        old.labels == tuple(label for label in new.labels if label in old.labels)
+        and bool(old.labels) == bool(new.labels)
+        for old, new in zip(before.columns, after.columns, strict=True)
+    )
 
 
 def _is_unclaimed(table: Table, current: Visible) -> bool:
