@@ -840,3 +840,27 @@ def test_what_would_have_no_effect_has_it_or_is_refused(node, client, keys):
     with pytest.raises(redis.ResponseError, match="cannot roll back"):
         keys.execute_command("SQL", "ROLLBACK")
     keys.execute_command("SQL", "ROLLBACK")
+
+
+def test_the_catalog_has_what_drivers_look_up(client):
+    client.execute(f"{PARENT}; CREATE TABLE c (code text REFERENCES p (code)); SET lock_timeout = '2s'")
+    expected = {
+        "SELECT setting FROM pg_settings WHERE name = 'default_transaction_isolation'": [("read committed",)],
+        "SELECT setting, unit FROM pg_settings WHERE name = 'lock_timeout'": [("2000", "ms")],
+        "SELECT relname FROM pg_constraint JOIN pg_class i ON i.oid = conindid WHERE contype = 'f'": [("p_code_key",)],
+        "SELECT proname FROM pg_type JOIN pg_proc p ON p.oid = typreceive WHERE typelem = 23": [("array_recv",)],
+        "SELECT provider, label FROM pg_shseclabel": [],
+    }
+    assert {text: rows(client, text) for text in expected} == expected
+
+
+@pytest.mark.parametrize("zone", ["Europe/Paris", "America/Chicago"])
+def test_a_column_takes_the_times_that_it_prints(client, zone):
+    client.execute("CREATE TABLE t (id int, seen timestamptz); CREATE TABLE c (id int, seen timestamptz)")
+    client.execute("INSERT INTO t VALUES (1, '0001-01-01'), (2, '1880-05-01'), (3, '9999-12-31 23:59:59.5')")
+    client.execute(f"SET TimeZone = '{zone}'")
+    with client.cursor().copy("COPY t TO STDOUT") as copy:
+        dump = b"".join(copy)
+    with client.cursor().copy("COPY c FROM STDIN") as copy:
+        copy.write(dump)
+    assert rows(client, "SELECT count(*) FROM t JOIN c USING (id, seen)") == [(3,)]

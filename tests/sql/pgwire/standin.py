@@ -107,7 +107,12 @@ async def serve(port, db=None, tls=lambda: None, password=None, only_tls=False, 
             return None
         if password is not None and given != password:
             raise SqlError("28P01", f'password authentication failed for user "{user}"')
-        return Dispatcher(user, database, Session(db), catalogs, FactSource(user, connection, numbers, None, None))
+        facts = FactSource(user, connection, numbers, call_worker, None)
+        return Dispatcher(user, database, Session(db), catalogs, facts)
+
+    async def call_worker(request, reply_type):
+        """It answers only the request for the node's state."""
+        return reply_type(0, False)
 
     async def forward_cancel(request):
         """There is no other server."""

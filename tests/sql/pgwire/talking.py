@@ -7,6 +7,7 @@ import pyarrow as pa
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire.protocol import ConnectionSecurity, Protocol
 from workers.engines.sql.pgwire.requests import (
+    AskIsMirror,
     AwaitDrain,
     AwaitInput,
     Cancel,
@@ -90,6 +91,8 @@ class Talk:
             data = data[size + 1 :]
         return found
 
+    is_mirror = False
+
     def done(self, question):
         self.asked.append(question)
         match question:
@@ -106,6 +109,8 @@ class Talk:
                 return self.answer(text, ()).schema
             case InferTypes(_, count):
                 return [20] * count
+            case AskIsMirror():
+                return self.is_mirror
             case StartTls():
                 self.secured = True
             case Cancel() | AwaitDrain():

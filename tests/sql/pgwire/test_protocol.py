@@ -119,6 +119,35 @@ def test_cursors_give_their_rows_once() -> None:
     assert code(talk.say(query("fetch 1 from c"))) == "34000"
 
 
+def test_a_rollback_closes_the_cursors_of_what_it_undoes() -> None:
+    talk = Talk().come()
+
+    def open_cursors(text: str) -> str:
+        talk.say(query(text), query("savepoint probe"))
+        replies = {name: talk.say(query(f"move 0 in {name}"), query("rollback to probe")) for name in "abcd"}
+        return "".join(name for name, said in replies.items() if kinds(said)[0] == "C")
+
+    declare = "declare {} cursor with hold for select 1".format
+    talk.say(query(declare("a")))
+    script = f"begin; savepoint x; {declare('b')}; release x; savepoint y; {declare('c')}; savepoint z; {declare('d')}"
+    assert open_cursors(f"{script}; rollback to z") == "abc"
+    assert open_cursors("rollback to y") == "ab"
+    assert open_cursors("rollback; begin") == "a"
+
+
+def test_prepared_statements_are_limited_by_their_size() -> None:
+    talk = Talk().come()
+    assert "E" not in kinds(talk.say(query("; ".join(f"prepare s{number} as select 1" for number in range(1500)))))
+    assert code(talk.say(query(f"prepare long as select '{'x' * (14 << 20)}'"))) == "53400"
+
+
+def test_a_mirror_shows_that_it_takes_no_writes_until_it_is_promoted() -> None:
+    talk = Talk().come()
+    for talk.is_mirror, wanted in (True, b"on"), (False, b"off"):
+        for name in "in_hot_standby", "transaction_read_only":
+            assert talk.say(query(f"show {name}"))[1][1].endswith(wanted)
+
+
 def test_settings_are_kept_and_those_that_would_change_answers_are_refused() -> None:
     talk = Talk().come(application_name="one", TimeZone="Europe/Rome")
     said = talk.say(query("set application_name = 'two'"))
@@ -128,6 +157,7 @@ def test_settings_are_kept_and_those_that_would_change_answers_are_refused() -> 
     assert code(talk.say(query("set time zone 'Europe/Nowhere'"))) == "22023"
     assert code(talk.say(query("set client_encoding to 'latin1'"))) == "0A000"
     assert kinds(talk.say(query("set client_encoding to 'utf-8'"))) == "CZ"
+    assert kinds(talk.say(query("set client_encoding = '''utf-8'''"))) == "CZ"  # asyncpg, through PgBouncer
     talk.say(query("show tables"))
     assert talk.asked[-1].text == "show tables"  # what is no setting of the protocol is the session's
     talk.say(query("set statement_timeout to '2s'"), query("select 1"))
@@ -174,7 +204,7 @@ def test_a_message_that_is_too_long_ends_the_session() -> None:
 
 def test_prepared_statements_are_bounded() -> None:
     talk = Talk().come()
-    assert code(talk.say(*(parse("select 1", str(number)) for number in range(1_001)), SYNC)) == "53400"
+    assert code(talk.say(*(parse("select 1", str(number)) for number in range(9_000)), SYNC)) == "53400"
     assert kinds(talk.say(query("deallocate all"), parse("select 1", "one"), SYNC)) == "CZ1Z"
 
 

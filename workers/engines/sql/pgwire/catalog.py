@@ -48,6 +48,7 @@ from workers.engines.sql.wire import Dialect
 
 CATALOGS_MAX = 16  # cached catalogs take some megabytes each
 MEMORY = "64MB"
+ARRAY_RECEIVE_OID = 2400  # Npgsql knows the array types by this function
 SEARCH = "SET search_path = 'pg,public'"
 EMPTY = {"INTEGER": 0, "BIGINT": 0, "UINTEGER": 0, "BOOLEAN": False, "VARCHAR": "", "DOUBLE": 0}
 
@@ -205,10 +206,12 @@ def _build_database(tables: Tables, qualifier: str) -> Any:
 def _add_types(script: CatalogScript) -> None:
     rest = {"typnamespace": 11, "typowner": 10, "typtype": "b", "typisdefined": True, "typdelim": ",", "typtypmod": -1}
     rest["typstorage"] = "p"
+    script.add("pg_proc", oid=ARRAY_RECEIVE_OID, proname="array_recv", pronamespace=11, proowner=10, prokind="f")
     for kind in TYPES:
         title = {"typinput": f"{kind.name}in", "typoutput": f"{kind.name}out", "typcategory": kind.category}
         script.add("pg_type", oid=kind.oid, typname=kind.name, typlen=kind.length, typarray=kind.array, **title, **rest)
         listed = {"typinput": "array_in", "typoutput": "array_out", "typcategory": "A", "typelem": kind.oid}
+        listed["typreceive"] = ARRAY_RECEIVE_OID
         script.add("pg_type", oid=kind.array, typname=f"_{kind.name}", typlen=-1, **listed, **rest)
         script.add("titles", titled=kind.oid, short_title=kind.name, title=kind.title)
         script.add("titles", titled=kind.array, short_title=f"_{kind.name}", title=f"{kind.title}[]")

@@ -56,6 +56,7 @@ Row = tuple[str, dict[str, Any]]  # the catalog's table, and the columns that ar
 
 FIRST_OID, OIDS_PER_TABLE, TABLE_IDS = 16_384, 2_048, 1 << 20
 SEQUENCE_OIDS = 1_024  # the offset of a table's sequences from its own object id
+INDEX_OIDS = 1_536  # that of its indexes
 PG_CLASS, PUBLIC, OWNER, HEAP = 1259, 2200, 10, 2  # PostgreSQL's object ids
 INDEX_METHOD_IDS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
 ACTION_CODES = {"": "a", "RESTRICT": "r", CASCADE: "c", SET_NULL: "n", SET_DEFAULT: "d"}
@@ -261,7 +262,8 @@ class _Relation:
             )
 
     def _index_rows(self, index: Index) -> Iterator[Row]:
-        oid, places = next(self._next_oids), _column_numbers(self._schema, index.columns)
+        oid = self._oid + INDEX_OIDS + self._table.indexes.index(index)
+        places = _column_numbers(self._schema, index.columns)
         texts, names = [*map(_quote_if_needed, index.columns)], [*index.columns]
         for at in index.lowered:
             names[at] = texts[at] = f"lower({texts[at]})"
@@ -322,6 +324,10 @@ class _Relation:
                 "confrelid": self._oids[key.parent],
                 "confkey": _column_numbers(self._tables[key.parent], key.parent_columns),
             }
+            parent_table = table_definition_from_schema(self._tables[key.parent])
+            for place, index in enumerate(parent_table.indexes if parent_table else ()):
+                if index.number == key.parent_index:
+                    row["conindid"] = self._oids[key.parent] + INDEX_OIDS + place
         yield from self._constraint_rows(key.name, "f", key.columns, text, **row)
 
     def _constraint_rows(self, name: str, kind: str, columns: Sequence[str], text: str, **more: Any) -> Iterator[Row]:

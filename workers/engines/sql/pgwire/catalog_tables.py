@@ -31,8 +31,8 @@ pg_attribute attrelid:o attname atttypid:o attstattarget:i attlen:i attnum:i att
  attbyval:b attalign attstorage attcompression attnotnull:b atthasdef:b atthasmissing:b attidentity attgenerated
  attisdropped:b attislocal:b attinhcount:i attcollation:o attacl:a attoptions:a attfdwoptions:a attmissingval:a
 pg_type oid:o typname typnamespace:o typowner:o typlen:i typbyval:b typtype typcategory typispreferred:b
- typisdefined:b typdelim typrelid:o typsubscript typelem:o typarray:o typinput typoutput typreceive typsend typmodin
- typmodout typanalyze typalign typstorage typnotnull:b typbasetype:o typtypmod:i typndims:i typcollation:o
+ typisdefined:b typdelim typrelid:o typsubscript typelem:o typarray:o typinput typoutput typreceive:o typsend
+ typmodin typmodout typanalyze typalign typstorage typnotnull:b typbasetype:o typtypmod:i typndims:i typcollation:o
  typdefaultbin typdefault typacl:a
 pg_index indexrelid:o indrelid:o indnatts:i indnkeyatts:i indisunique:b indnullsnotdistinct:b indisprimary:b
  indisexclusion:b indimmediate:b indisclustered:b indisvalid:b indcheckxmin:b indisready:b indislive:b
@@ -92,6 +92,7 @@ pg_amproc oid:o amprocfamily:o
 pg_subscription oid:o subdbid:o subname subowner:o
 pg_largeobject_metadata oid:o lomowner:o lomacl:a
 pg_seclabels objoid:o classoid:o objsubid:i objtype objnamespace:o objname provider label
+pg_shseclabel objoid:o classoid:o provider label
 pg_matviews schemaname matviewname matviewowner tablespace hasindexes:b ispopulated:b definition
 pg_views schemaname viewname viewowner definition
 pg_prepared_xacts transaction:i gid prepared owner database
@@ -117,6 +118,7 @@ pg_stat_activity datid:o datname pid:i leader_pid:i usesysid:o usename applicati
  backend_xmin query_id:l query backend_type node:i
 pg_locks locktype database:o relation:o page:i tuple:i virtualxid transactionid classid:o objid:o objsubid:i
  virtualtransaction pid:i mode granted:b fastpath:b waitstart:t key
+pg_settings name setting unit category short_desc context vartype source
 sizes sized own_bytes:l indexes_bytes:l
 """
 
@@ -188,10 +190,6 @@ info.check_constraints AS SELECT COLUMNS('^constraint_'), conbin AS check_clause
   'c';
 pg.pg_stat_database AS SELECT 1 AS datid, getvariable('database') AS datname, getvariable('session_count')::INTEGER AS
   numbackends;
-pg.pg_settings AS SELECT 'server_version' AS name, '15.0' AS setting, CAST(NULL AS VARCHAR) AS unit, '' AS category,
-  '' AS short_desc, 'internal' AS context, 'string' AS vartype, 'default' AS source UNION ALL SELECT
-  'max_index_keys', '32', NULL, '', '', 'internal', 'integer', 'default' UNION ALL SELECT
-  'standard_conforming_strings', 'on', NULL, '', '', 'user', 'bool', 'default';
 info.schemata AS SELECT getvariable('database') AS catalog_name, nspname AS schema_name, getvariable('user') AS
   schema_owner, CAST(NULL AS VARCHAR) AS default_character_set_catalog, CAST(NULL AS VARCHAR) AS
   default_character_set_schema, CAST(NULL AS VARCHAR) AS default_character_set_name, CAST(NULL AS VARCHAR) AS
@@ -253,8 +251,7 @@ current_role() AS getvariable('user');
 current_schema() AS 'public';
 current_schemas(x) AS CASE WHEN x THEN ['pg_catalog', 'public'] ELSE ['public'] END;
 setting_of(x) AS CASE lower(x) WHEN 'search_path' THEN 'public' WHEN 'timezone' THEN getvariable('zone') ELSE
-  coalesce(json_extract_string(getvariable('settings'), '/' || lower(x)), CASE lower(x) WHEN 'jit' THEN 'off'
-  WHEN 'default_table_access_method' THEN 'heap' WHEN 'max_index_keys' THEN '32' END) END;
+  coalesce(json_extract_string(getvariable('settings'), '/' || lower(x)), CASE lower(x) WHEN 'jit' THEN 'off' END) END;
 required_setting(x) AS CASE WHEN x IS NULL OR setting_of(x) IS NOT NULL THEN setting_of(x) ELSE
   error('SQLSTATE 42704: unrecognized configuration parameter "' || x || '"') END;
 current_setting(x) AS required_setting(x), (x, missing) AS CASE WHEN missing THEN setting_of(x) ELSE

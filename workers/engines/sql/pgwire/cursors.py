@@ -1,6 +1,7 @@
 """Results that clients fetch incrementally: portals, and cursors made by DECLARE. Pure.
 
-Invariant: a cursor ends with its transaction, unless it was declared WITH HOLD.
+Invariant: a cursor ends with its transaction, unless it was declared WITH HOLD or outside a block. A rollback closes
+the cursors of the part that it undoes.
 """
 
 from __future__ import annotations
@@ -41,18 +42,20 @@ class ClientCursors:
 
     def __init__(self) -> None:
         self._open: dict[str, Portal] = {}
+        self._uncommitted = dict[str, int]()  # the transaction's own cursors, with the number of savepoints before each
 
     @property
     def has_rows(self) -> bool:
         return any(portal.rows_left for portal in self._open.values())
 
-    def open(self, name: str, portal: Portal, holds: bool) -> None:
+    def open(self, name: str, portal: Portal, holds: bool, savepoints: int) -> None:
         if name in self._open:
             raise SqlError("42P03", f'cursor "{name}" already exists')
         if len(self._open) >= CURSORS_MAX:
             raise SqlError("53400", f"{CURSORS_MAX} cursors are open: close some")
         portal.holds = holds
         self._open[name] = portal
+        self._uncommitted[name] = savepoints
 
     def find(self, name: str) -> Portal:
         """Raises SqlError."""
@@ -64,12 +67,25 @@ class ClientCursors:
         """Closes one cursor, or all."""
         if name is None:
             self._open.clear()
+            self._uncommitted.clear()
         elif self._open.pop(name, None) is None:
             raise SqlError("34000", f'cursor "{name}" does not exist')
+        else:
+            self._uncommitted.pop(name, None)
 
-    def close_at_transaction_end(self) -> None:
-        """Closes the cursors without HOLD at the end of a transaction."""
-        self._open = {name: portal for name, portal in self._open.items() if portal.holds}
+    def roll_back_to(self, savepoint: int) -> None:
+        """Savepoints count from 1."""
+        for name in [name for name, before in self._uncommitted.items() if before >= savepoint]:
+            self.close(name)
+
+    def release_savepoints(self, kept: int) -> None:
+        self._uncommitted = {name: min(before, kept) for name, before in self._uncommitted.items()}
+
+    def end_transaction(self, has_committed: bool) -> None:
+        for name in [*self._uncommitted]:
+            if not (has_committed and self._open[name].holds):
+                self.close(name)
+        self._uncommitted.clear()
 
     def fetch(self, statement: Statement) -> Portal:
         """FETCH or MOVE; raises SqlError."""

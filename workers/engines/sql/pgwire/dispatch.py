@@ -34,6 +34,7 @@ from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values.result_types import DEFINITION
 
 AGAIN_S = 0.05  # a cancellation is repeated at this interval, since the query may not have started
+SETTING_NAMES = {"pg_settings", "current_setting"}
 T = TypeVar("T")
 
 
@@ -139,11 +140,18 @@ class Dispatcher:
             if names := identifiers_in_text(text) & NAMES:
                 fetching = self._facts.fetch(names, tables, self._settings.transactions)
                 facts = await self._call_cluster(fetching, self.session.timeout_ms)
+            if not SETTING_NAMES.isdisjoint(identifiers_in_text(text)):
+                self._settings.is_mirror = await self.is_mirror()
+                facts.variables["pg_settings"] = self._settings.catalog_rows()
             found = await self._query_catalog(question, tables, parameters, self.session.timeout_ms, facts)
             if [one.kind for one in question.tokens] == ["word", "number"]:
                 self._ping = text, found
             return found
         return await self.session.run_statement(text, parameters)
+
+    async def is_mirror(self) -> bool:
+        """Raises SqlError."""
+        return await self._facts.is_mirror()
 
     async def _query_rows(self, text: str, parameters: Sequence[str | None]) -> pa.Table:
         return (await self._route_statement(text, parameters)).table

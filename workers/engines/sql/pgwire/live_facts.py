@@ -73,6 +73,10 @@ class FactSource:
         request = SignalSession(pid, terminates, user=self.user.encode())
         return SignalOutcome(await self.call_worker(request, SignalOutcome))
 
+    async def is_mirror(self) -> bool:
+        state: NodeState = await self.call_worker(GetNodeState(), NodeState)
+        return state.is_mirror
+
     async def fetch(self, names: Set[str], tables: Tables, transaction: int) -> Facts:
         """`names` are the query's identifiers. `transaction` counts the session's transactions."""
         facts = Facts()

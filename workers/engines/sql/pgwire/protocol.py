@@ -35,6 +35,7 @@ from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer, CopyOut
 from workers.engines.sql.pgwire.cursors import ClientCursors, Portal
 from workers.engines.sql.pgwire.parameter_types import only_shown_parameters
 from workers.engines.sql.pgwire.requests import (
+    AskIsMirror,
     AwaitDrain,
     AwaitInput,
     Cancel,
@@ -64,6 +65,7 @@ from workers.engines.sql.pgwire.statements import (
     split_statements,
 )
 from workers.engines.sql.session.explain import executed_text
+from workers.engines.sql.session.known_settings import ROLE_SETTINGS
 from workers.engines.sql.session.session import READS
 from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
@@ -73,7 +75,10 @@ from workers.engines.sql.values.types import BPCHAR, INET, TEXT, duckdb_cast_typ
 
 T = TypeVar("T")
 Talk = Generator[Request, Any, T]
-STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
+STATEMENTS_MIN = 1_000  # so many can always be prepared, and further ones while all fit into PREPARED_BYTES_MAX
+PREPARED_BYTES_MAX = 16 << 20
+STATEMENT_OVERHEAD_BYTES = 2048
+PORTALS_MAX = 100
 DESCRIPTIONS_MAX = 64
 SMALL_COPY_BATCHES = 10
 IDLE_IN_TRANSACTION = SqlError("25P03", "terminating connection due to idle-in-transaction timeout")
@@ -344,6 +349,7 @@ class Protocol:
             committed = commit
         finally:
             self.transaction_began_s = 0.0
+            self._cursors.end_transaction(committed)
             if self.settings.end_transaction(committed):
                 self._report_settings()
 
@@ -412,8 +418,10 @@ class Protocol:
     def _prepare_statement(self, name: str, text: str, oids: list[int]) -> None:
         if name and name in self._statements:
             raise SqlError("42P05", f'prepared statement "{name}" already exists')
-        if len(self._statements) >= STATEMENTS_MAX:
-            raise SqlError("53400", f"{STATEMENTS_MAX} statements are prepared: close some, or DEALLOCATE ALL")
+        if name and (count := len(self._statements)) >= STATEMENTS_MIN:
+            text_bytes = len(text) + sum(len(statement.text) for statement in self._statements.values())
+            if text_bytes + count * STATEMENT_OVERHEAD_BYTES > PREPARED_BYTES_MAX:
+                raise SqlError("53400", f"{count} statements are prepared: close some, or DEALLOCATE ALL")
         statements = split_statements(text)
         if len(statements) > 1:
             raise SqlError("42601", "cannot insert multiple commands into a prepared statement")
@@ -590,6 +598,7 @@ class Protocol:
                 return Portal("SAVEPOINT")
             case "release":
                 self.settings.release_savepoint(statement.fields["savepoint_name"], False)
+                self._cursors.release_savepoints(self.settings.savepoint_count)
                 return Portal("RELEASE")
             case "unlisten":
                 return Portal("UNLISTEN")
@@ -605,6 +614,8 @@ class Protocol:
                 return (yield from self._run_discard_statement(statement.fields["target"].removeprefix("DISCARD_")))
             case "show":
                 name = statement.fields["name"]
+                if name.lower() in (*ROLE_SETTINGS, "all"):
+                    self.settings.is_mirror = yield AskIsMirror()
                 return (
                     self._run_show_statement(name)
                     if self.settings.has_setting(name)
@@ -628,7 +639,8 @@ class Protocol:
                     raise SqlError("42601", "a cursor needs a query")
                 if SignalQuery(query).calls:
                     raise SqlError(*IN_CURSOR)
-                self._cursors.open(name, (yield from self._run_in_session(query, values)), holds)
+                portal = yield from self._run_in_session(query, values)
+                self._cursors.open(name, portal, holds or self._is_own_transaction, self.settings.savepoint_count)
                 return Portal("DECLARE CURSOR")
             case "fetch" | "move":
                 return self._cursors.fetch(statement)
@@ -784,12 +796,12 @@ class Protocol:
             raise SqlError("0A000", "AND CHAIN is not supported", "send BEGIN again")
         if "savepoint_name" in fields:
             self._writes = self.settings.release_savepoint(fields["savepoint_name"], True)
+            self._cursors.roll_back_to(self.settings.savepoint_count)
             if self._deferring:
                 yield Rewind(self._writes)
             self._state = "T"
             return Portal("ROLLBACK")
         commits, self._state = first in ("commit", "end") and self._state != "E", "I"
-        self._cursors.close_at_transaction_end()
         self._bound.clear()
         yield from self._end_transaction(commits)
         return Portal("COMMIT" if commits else "ROLLBACK")

@@ -101,6 +101,11 @@ class ForgetSequences:
 
 
 @dataclass(frozen=True, slots=True)
+class AskIsMirror:
+    """Reply: whether the cluster is a mirror. Raises SqlError."""
+
+
+@dataclass(frozen=True, slots=True)
 class ListCopiedColumns:
     """List the columns of a COPY that names none. Reply: their names, or nothing for all. Raises SqlError."""
 
@@ -134,6 +139,7 @@ Request = (
     | RollBack
     | Rewind
     | Unlock
+    | AskIsMirror
     | ForgetSequences
     | Describe
     | ListCopiedColumns

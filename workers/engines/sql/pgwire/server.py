@@ -34,6 +34,7 @@ from workers.engines.sql.pgwire.live_facts import Connection
 from workers.engines.sql.pgwire.pids import SessionNumbers
 from workers.engines.sql.pgwire.protocol import ConnectionSecurity, Protocol
 from workers.engines.sql.pgwire.requests import (
+    AskIsMirror,
     AwaitDrain,
     AwaitInput,
     Cancel,
@@ -528,6 +529,8 @@ class Client(asyncio.Protocol):
             case Unlock(kept):
                 locks = self._require_dispatcher.session.locks
                 await (locks.release_all_advisory() if kept is None else locks.release_everywhere(kept))
+            case AskIsMirror():
+                return await self._require_dispatcher.is_mirror()
             case ForgetSequences():
                 self._require_dispatcher.session.transaction.last_values = LastValues()
             case Describe(text):

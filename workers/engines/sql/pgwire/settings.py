@@ -26,6 +26,7 @@ from workers.engines.sql.session.known_settings import (
     MODES,
     OFF,
     READ_ONLY,
+    ROLE_SETTINGS,
     UNIT_MS,
     is_neutral,
     validate_setting,
@@ -71,6 +72,7 @@ class SessionSettings:
         if started.get("replication", "off").lower() not in OFF:
             raise SqlError("0A000", "replication connections are not supported")
         self._user = user
+        self.is_mirror = False  # must be brought up to date before one of ROLE_SETTINGS is read
         self._now = CHANGEABLE | {name: values[0] for name, values in FIXED.items()} | {"session_authorization": user}
         self._first = dict(self._now)
         self._lasting = dict(self._now)  # the values that remain after COMMIT, without SET LOCAL
@@ -175,6 +177,10 @@ class SessionSettings:
         self._saved.append(Savepoint(savepoint, dict(self._now), dict(self._lasting), dict(self._modes), writes))
 
     @property
+    def savepoint_count(self) -> int:
+        return max(0, len(self._saved) - 1)
+
+    @property
     def writes_at_last_savepoint(self) -> int:
         """The `writes` of the last savepoint, which is all that a failed transaction can keep."""
         return self._saved[-1].writes if self._saved else 0
@@ -218,10 +224,33 @@ class SessionSettings:
 
     def get(self, name: str) -> str:
         name = name.lower()
+        if self.is_mirror and name in ROLE_SETTINGS:
+            return "on"
         return self._transaction_mode(name) if name in MODES else self._now[name]
 
     def all(self) -> dict[str, str]:
         return {name: self.get(name) for name in sorted((*self._now, *MODES))}
+
+    def catalog_rows(self) -> list[dict[str, str | None]]:
+        """The rows of pg_settings."""
+        rows = list[dict[str, str | None]]()
+        for name, value in self.all().items():
+            is_duration = name in CHANGEABLE and name.endswith("_timeout")
+            value = str(self.duration_ms(name)) if is_duration else value
+            is_changed = self._now.get(name) != self._first.get(name)
+            rows.append(
+                {
+                    "name": REPORTED.get(name, name),
+                    "setting": value,
+                    "unit": "ms" if is_duration else None,
+                    "category": "",
+                    "short_desc": "",
+                    "context": "internal" if name in FIXED else "user",
+                    "vartype": "bool" if value in ("on", "off") else "integer" if value.isdecimal() else "string",
+                    "source": "session" if is_changed else "default",
+                }
+            )
+        return rows
 
     def put(self, name: str, value: str, local: bool = False) -> None:
         """Changes a setting. With `local`, the change ends with the transaction."""

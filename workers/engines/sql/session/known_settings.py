@@ -14,6 +14,8 @@ from workers.engines.sql.values import types, zones
 
 VERSION, NUMBER = "15.0", "150000"
 ISOLATION, READ_ONLY, DEFERRABLE = "transaction_isolation", "transaction_read_only", "transaction_deferrable"
+IN_RECOVERY = "in_hot_standby"
+ROLE_SETTINGS = (IN_RECOVERY, READ_ONLY)  # on a mirror they are shown as on, so that drivers look further for a writer
 MODES = (ISOLATION, READ_ONLY, DEFERRABLE)  # transaction modes, initialised from the settings default_…
 LEVELS = ("read uncommitted", "read committed", "repeatable read", "serializable")
 MESSAGE_LEVELS = (
@@ -56,14 +58,16 @@ CHANGEABLE = {  # changeable settings, with their defaults
 }
 FIXED = {  # fixed settings, with the spellings of their only value
     "array_nulls": ON,
-    "client_encoding": ("UTF8", "utf8", "utf-8", "unicode"),
+    "client_encoding": ("UTF8", "utf8", "unicode"),
     "default_table_access_method": ("heap",),
     "default_with_oids": OFF,
+    IN_RECOVERY: OFF,
     "integer_datetimes": ON,
     "is_superuser": OFF,
     "lc_collate": ("C", "c"),
     "lc_ctype": ("C", "c"),
     "max_identifier_length": ("63",),
+    "max_index_keys": ("32",),
     "quote_all_identifiers": OFF,
     "role": ("none",),
     "server_version": (VERSION,),
@@ -133,6 +137,8 @@ def validate_setting(name: str, value: str, user: str) -> str:
         if value != user and (name, small) != ("role", "none"):
             raise SqlError("0A000", f'a session cannot change its {name} to "{value[:64]}"', "log in as that user")
         return value
+    if name == "client_encoding":
+        small = "".join(filter(str.isalnum, small))
     if name in FIXED:
         if small not in FIXED[name]:
             raise SqlError("0A000", f"{name} cannot be changed from '{FIXED[name][0]}'")
