@@ -42,14 +42,3 @@ def scrape(http_port: int) -> ScrapedMetrics:
             else:
                 found.values.setdefault(name, {})[core] = one.value
     return found
-
-
-def bound_of_percentile(before: ScrapedMetrics, after: ScrapedMetrics, name: str, percent: float) -> dict[str, float]:
-    """Returns each worker's upper bound on a percentile of the values that were observed between two scrapes."""
-    bounds: dict[str, float] = {}
-    for core, counts in after.buckets.get(name, {}).items():
-        start = before.buckets.get(name, {}).get(core, {})
-        fresh = {bound: count - start.get(bound, 0.0) for bound, count in sorted(counts.items())}
-        needed = percent / 100 * max(fresh.values(), default=0.0)
-        bounds[core] = next((bound for bound, count in fresh.items() if count >= needed), float("nan"))
-    return bounds
