@@ -406,7 +406,7 @@ class Worker:
         self.loop.stop()
 
     def _adapt_to_host(self) -> None:
-        self.metrics.fallbacks = found = find_fallbacks(self.boot, self.log.stats())
+        self.metrics.fallbacks = found = find_fallbacks(self.boot, self.log.stats(), self.store)
         if found & fallbacks.Fallback.ZFS:
             self.store.disable_page_waits()
         if found:

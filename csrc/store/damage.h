@@ -19,6 +19,8 @@ uint32_t nd_store_next_damaged(const nd_store *s, uint32_t from);
 /* Returns whether the file's structure is damaged: LMDB's pages, or the keys by which it finds rows. Only a rebuild
  * repairs that. Until then an install may fail, and the space of dropped slices is not freed. */
 bool nd_store_file_damaged(const nd_store *s);
+/* Whether pages are verified before LMDB changes them, which depends on its build: write_check.h. */
+bool nd_store_verifies_writes(const nd_store *s);
 void nd_store_mark_damaged(nd_store *s, uint32_t vshard);
 /* cffi:end */
 

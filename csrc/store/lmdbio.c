@@ -4,6 +4,7 @@
  * cursor between chunks, so that holding map_lock is enough; transactions themselves hold page numbers, not addresses.
  */
 #define _GNU_SOURCE
+#include "store/free_list.h"
 #include "store/lmdb_impl.h"
 
 #include <fcntl.h>
@@ -18,6 +19,7 @@
 #include "base/clock.h"
 #include "store/file_usage.h"
 #include "store/quarantine.h"
+#include "store/write_check.h"
 
 #define FORMAT_BYTES 52 /* u32 version, sip k0 k1, sip2 k0 k1, u64 opens, u64 indexed */
 #define MAP_BYTES_MIN ((uint64_t)1 << 20)
@@ -184,6 +186,19 @@ static int table_open(MDB_txn *txn, const char *name, unsigned flags, MDB_dbi *d
     return rc == MDB_NOTFOUND || (rc == 0 && flags) ? -EUCLEAN : errno_from_lmdb(rc);
 }
 
+static int detect_cursor_layout(nd_lmdb *io, MDB_txn *txn)
+{
+    MDB_cursor *cursor;
+    MDB_val key;
+    int rc = mdb_cursor_open(txn, io->meta, &cursor);
+    if (rc != 0)
+        return errno_from_lmdb(rc);
+    rc = mdb_cursor_get(cursor, &key, NULL, MDB_FIRST);
+    io->verifies_writes = rc == 0 && nd_write_check_knows_layout(cursor);
+    mdb_cursor_close(cursor);
+    return errno_from_lmdb(rc);
+}
+
 /* Opens the tables and reads the store's format. Tables are created only in a new environment, except for the expiry
  * index, which older stores lack. */
 static int tables_prepare(void *arg)
@@ -203,13 +218,30 @@ static int tables_prepare(void *arg)
         rc = format_open(io, txn);
     if (rc == 0)
         rc = read_next_slice_number(io, txn);
+    if (rc == 0)
+        rc = detect_cursor_layout(io, txn);
     return rc < 0 ? rc : nd_lmdb_drop_pending_installs(io, txn);
+}
+
+static int verify_free_list(const nd_lmdb *io)
+{
+    MDB_txn *txn;
+    nd_page_set pages;
+    int rc = mdb_txn_begin(io->env, NULL, MDB_RDONLY, &txn);
+    if (rc != 0)
+        return errno_from_lmdb(rc);
+    rc = nd_read_free_list(txn, SIZE_MAX, &pages);
+    free(pages.bits);
+    mdb_txn_abort(txn);
+    return errno_from_lmdb(rc);
 }
 
 static int tables_open(nd_lmdb *io)
 {
     opening o = {.io = io};
-    int rc = errno_from_lmdb(mdb_txn_begin(io->env, NULL, 0, &o.txn));
+    int rc = verify_free_list(io);
+    if (rc == 0)
+        rc = errno_from_lmdb(mdb_txn_begin(io->env, NULL, 0, &o.txn));
     if (rc < 0)
         return rc;
     rc = call_with_fault_trap(tables_prepare, &o);
@@ -637,38 +669,11 @@ int nd_lmdb_require_checksums(nd_lmdb *io)
 
 /* ---- free pages: LMDB uses them again, but never makes its file shorter ---- */
 
-static size_t word_at(const void *p, size_t i)
-{
-    size_t word;
-    memcpy(&word, (const uint8_t *)p + i * sizeof word, sizeof word);
-    return word;
-}
-
-/* A bit for each page of the file. */
-typedef struct page_set {
-    uint8_t *bits;
-    size_t pages;
-} page_set;
-
-static bool has_page(const page_set *set, size_t page)
-{
-    return page < set->pages && set->bits[page / 8] >> page % 8 & 1;
-}
-
-/* Adds the pages in a row of LMDB's free list, which holds a count and then the page numbers. */
-static void add_free_list_pages(page_set *set, const void *row)
-{
-    for (size_t i = word_at(row, 0); i > 0; i--)
-        if (word_at(row, i) < set->pages)
-            set->bits[word_at(row, i) / 8] |= 1 << word_at(row, i) % 8;
-}
-
 typedef struct punching {
     nd_lmdb *io;
     uint64_t free_bytes, ns; /* it stops when the disk has so much free, or after so long */
     uint64_t page;           /* where it goes on; 0 once it has ended */
-    MDB_txn *txn;
-    page_set set;
+    nd_page_set set;
 } punching;
 
 /* Even a small hole may take 1 ms, so each is as long as possible, and none is punched twice. */
@@ -679,7 +684,7 @@ static int punch_holes(punching *p)
     size_t first = p->page;
     p->page = 0;
     for (size_t end; rc == 0 && !p->page && first < p->set.pages; first = end + 1) {
-        for (end = first; has_page(&p->set, end);)
+        for (end = first; nd_page_set_has(&p->set, end);)
             end++;
         if (end == first)
             continue;
@@ -704,46 +709,25 @@ static int track_oldest_reader(const char *line, void *oldest)
     return 0;
 }
 
-/* Collects the free pages that LMDB could overwrite in its next transaction: those freed before the last transaction
- * and before the oldest open reader. */
-static int free_pages_find(void *arg)
-{
-    punching *p = arg;
-    size_t oldest = mdb_txn_id(p->txn);
-    MDB_cursor *c;
-    MDB_val key, row;
-    mdb_reader_list(p->io->env, track_oldest_reader, &oldest);
-    int rc = mdb_cursor_open(p->txn, 0, &c); /* the free list is database 0; its keys are the transactions that freed */
-    if (rc != 0)
-        return errno_from_lmdb(rc);
-    while ((rc = mdb_cursor_get(c, &key, &row, MDB_NEXT)) == 0 && word_at(key.mv_data, 0) < oldest)
-        add_free_list_pages(&p->set, row.mv_data);
-    mdb_cursor_close(c);
-    return rc == MDB_NOTFOUND ? 0 : errno_from_lmdb(rc);
-}
-
-/* Punches holes for free pages, unless memory is short. The caller holds write_lock, so that no page is reused
- * meanwhile. */
+/* Punches holes for the free pages that LMDB could overwrite in its next transaction: those freed before the last
+ * transaction and before the oldest open reader. It does nothing if memory is short. The caller holds write_lock, so
+ * that no page is reused meanwhile. */
 static int free_pages_punch(punching *p)
 {
-    MDB_envinfo info;
-    int rc = errno_from_lmdb(mdb_env_info(p->io->env, &info));
+    MDB_txn *txn;
+    int rc = nd_lmdb_snapshot(p->io, &txn);
     if (rc < 0)
         return rc;
-    p->set = (page_set){calloc(info.me_last_pgno / 8 + 1, 1), info.me_last_pgno + 1};
-    if (!p->set.bits) {
-        p->page = 0;
-        return 0;
-    }
-    rc = nd_lmdb_snapshot(p->io, &p->txn);
-    if (rc == 0) {
-        rc = nd_quarantine_if_damaged(p->io, ND_MARK_FILE, call_with_fault_trap(free_pages_find, p));
-        mdb_txn_abort(p->txn);
-    }
+    size_t oldest = mdb_txn_id(txn);
+    mdb_reader_list(p->io->env, track_oldest_reader, &oldest);
+    rc = nd_quarantine_if_damaged(p->io, ND_MARK_FILE, errno_from_lmdb(nd_read_free_list(txn, oldest, &p->set)));
+    mdb_txn_abort(txn);
     if (rc == 0)
         rc = punch_holes(p);
     free(p->set.bits);
-    return rc;
+    if (rc == -ENOMEM)
+        p->page = 0;
+    return rc == -ENOMEM ? 0 : rc;
 }
 
 static int write_nothing_new(nd_lmdb *io, nd_wtx *w, void *unused)

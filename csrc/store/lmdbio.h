@@ -55,6 +55,7 @@ typedef struct nd_lmdb {
     _Atomic uint64_t commits; /* number of write transactions */
     _Atomic uint32_t marks_n; /* number of damage marks (quarantine.h) */
     _Atomic uint8_t marks[ND_VSHARDS + 1];
+    bool verifies_writes; /* write_check.h works with this build of LMDB */
 } nd_lmdb;
 
 /* A row as stored: borrowed until the transaction ends or changes the page. */

@@ -18,6 +18,8 @@ uint32_t nd_store_next_damaged(const nd_store *s, uint32_t from)
 
 bool nd_store_file_damaged(const nd_store *s) { return nd_is_quarantined(&s->io, ND_MARK_FILE); }
 
+bool nd_store_verifies_writes(const nd_store *s) { return s->io.verifies_writes; }
+
 void nd_store_mark_damaged(nd_store *s, uint32_t vshard)
 {
     ND_ASSERT(vshard < ND_VSHARDS);

@@ -180,6 +180,16 @@ static int check_put_untrapped(void *arg)
     return rc == 0 && replaces ? verify_overflow_pages(check, path) : rc;
 }
 
+static int check_walked_row_untrapped(void *arg)
+{
+    write_check *check = arg;
+    const cursor_path *path = path_of(check->cursor);
+    if (!path)
+        return 0;
+    const int rc = path->indexes[path->leaf_level] == 0 ? verify_path(path, check->page_bytes) : 0;
+    return rc == 0 ? verify_overflow_pages(check, path) : rc;
+}
+
 static int run_check(int (*check_untrapped)(void *), write_check *check)
 {
     MDB_stat stat;
@@ -202,3 +212,10 @@ int nd_check_deletion(MDB_cursor *cursor)
 {
     return run_check(check_deletion_untrapped, &(write_check){.cursor = cursor});
 }
+
+int nd_check_walked_row(MDB_cursor *cursor)
+{
+    return run_check(check_walked_row_untrapped, &(write_check){.cursor = cursor});
+}
+
+bool nd_write_check_knows_layout(MDB_cursor *cursor) { return path_of(cursor) != NULL; }

@@ -11,6 +11,7 @@ class Fallback(IntFlag):
     OLD_LMDB = auto()
     NOT_PINNED = auto()
     NO_NGTCP2 = auto()
+    UNKNOWN_LMDB = auto()
 
 
 TEXTS = {
@@ -21,6 +22,7 @@ TEXTS = {
     Fallback.OLD_LMDB: "LMDB is older than 0.9.30, so the stores have small pages: see docs/deploy.md, Large pages",
     Fallback.NOT_PINNED: "a worker could not be pinned to its core",
     Fallback.NO_NGTCP2: "ngtcp2 or GnuTLS is missing, so the slower aioquic carries the traffic between nodes",
+    Fallback.UNKNOWN_LMDB: "this LMDB has an unknown layout, so pages are not checked for damage before a write",
 }
 
 

@@ -202,6 +202,10 @@ class Store:
         """Lets walks go on without waiting for their pages to appear in the page cache. Call it before any walk."""
         lib.nd_store_disable_page_waits(self.handle)
 
+    def verifies_writes(self) -> bool:
+        """Whether pages are verified before LMDB changes them, which depends on its build."""
+        return bool(lib.nd_store_verifies_writes(self.handle))
+
     def file_damaged(self) -> bool:
         """Whether LMDB's structure is damaged, which only rebuilding the file can repair."""
         return bool(lib.nd_store_file_damaged(self.handle))

@@ -11,10 +11,11 @@ import lmdb
 import pytest
 
 from nodedb_node.lmdb_format import create_empty_file, read_page_bytes
+from nodedb_node.native.store import StoreDamaged
 from tests.seeds import run_seed
 from tests.storage.rows import BOTH_PAGE_SIZES, apply_entry, checkpoint_now, command_entry, open_store
 from tests.storage.test_damage import GROUP, SHORT, stored
-from tools.support.damage import DIRTY_FLAG, flip, keys_by_page, list_row_locations, overwrite
+from tools.support.damage import DIRTY_FLAG, flip, free_list_root, keys_by_page, list_row_locations, overwrite
 from workers.shard.rebuild import rebuild_store
 
 PADDING = b"." * 370  # long keys make a deep tree, whose branches are rebalanced too
@@ -123,3 +124,30 @@ def test_random_writes_beside_random_damage_crash_nothing_and_hide_no_loss(origi
         damage = partial(damage_page, rng=rng, page=rng.choice(pages), page_bytes=page_bytes)
         noticed += write_and_damage(original, tmp_path / "copy", deleted, added, damage)
     assert noticed
+
+
+def test_a_damaged_free_list_is_found_before_any_write_and_costs_no_row(original, tmp_path):
+    rng, page_bytes, refused = random.Random(run_seed()), read_page_bytes(str(original)), 0
+    aged = shutil.copytree(original, tmp_path / "aged")
+    with open_store(aged, [GROUP]) as store:
+        assert store.verifies_writes()
+        for index in range(6, 10):
+            apply_entry(store, GROUP, command_entry([(b"set", *row) for row in VALUES.items()][index::2]), index)
+            checkpoint_now(store, GROUP, index)
+    for trial in range(TRIALS):
+        path = shutil.copytree(aged, tmp_path / "copy" / "store")
+        if trial % 2:
+            damage_page(path / "data.mdb", rng, free_list_root(path), page_bytes)
+        else:  # among the page numbers
+            overwrite(path / "data.mdb", free_list_root(path) + page_bytes - rng.randint(16, 200), rng.randbytes(16))
+        try:
+            open_store(path, [GROUP]).close()
+        except StoreDamaged:
+            refused += 1
+            rebuild_store(str(path.parent), accepts_loss=False, only_whole=True)
+        with open_store(path, [GROUP]) as store:
+            apply_entry(store, GROUP, command_entry([(b"set", key, VALUES[key]) for key in KEYS[::3]]), 10)
+            checkpoint_now(store, GROUP, 10)
+            assert not store.file_damaged() and stored(store) == VALUES
+        shutil.rmtree(path.parent)
+    assert refused >= TRIALS // 2

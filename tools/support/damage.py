@@ -104,6 +104,15 @@ def _page_bytes(store: str | Path) -> int:
     return read_page_bytes(str(store)) or os.sysconf("SC_PAGE_SIZE")
 
 
+def free_list_root(store: str | Path) -> int:
+    """Returns the offset of the first page of LMDB's list of free pages, by the newer of the file's two headers."""
+    page_bytes = _page_bytes(store)
+    with open(Path(store, "data.mdb"), "rb") as file:
+        headers = [struct.unpack_from("<80xQ56xQ", file.read(page_bytes)) for _ in range(2)]
+    root, _ = max(headers, key=lambda header: header[1])
+    return int(root) * page_bytes
+
+
 def keys_by_page(store: str | Path) -> dict[int, list[bytes]]:
     """Maps the offset of each of LMDB's pages of rows, in key order, to the names of its rows."""
     pages, size = dict[int, list[bytes]](), _page_bytes(store)

@@ -6,7 +6,7 @@ from nodedb_node.host import mounts
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.fallbacks import Fallback
 from nodedb_node.host.syscalls import has_mincore
-from nodedb_node.native.store import supports_large_pages
+from nodedb_node.native.store import Store, supports_large_pages
 from nodedb_node.native.walio import IoStats
 from nodedb_node.system import read_text
 
@@ -16,7 +16,7 @@ def is_on_zfs(path: str) -> bool:
     return mounts.file_system_type(read_text("/proc/self/mountinfo") or "", os.path.realpath(path)) == "zfs"
 
 
-def find_fallbacks(boot: BootParams, wal: IoStats) -> int:
+def find_fallbacks(boot: BootParams, wal: IoStats, store: Store) -> int:
     """Returns the bits of Fallback. What the configuration asks for does not count."""
     config, cores = boot.config, set(boot.pins[boot.process])
     applies = {
@@ -26,5 +26,6 @@ def find_fallbacks(boot: BootParams, wal: IoStats) -> int:
         Fallback.ZFS: is_on_zfs(boot.worker_dir),
         Fallback.OLD_LMDB: config.store.page_bytes == "auto" and not supports_large_pages(),
         Fallback.NOT_PINNED: bool(cores) and os.sched_getaffinity(0) != cores,
+        Fallback.UNKNOWN_LMDB: not store.verifies_writes(),
     }
     return sum(fallback for fallback, is_used in applies.items() if is_used)
