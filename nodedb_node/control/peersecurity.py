@@ -17,7 +17,7 @@ from nodedb_node.clocks.system import wall_s
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import ClusterId, NodeId
-from nodedb_node.metadata.security import ChangeRefused, SecurityStore
+from nodedb_node.metadata.security import ChangeRefused, SecurityState, SecurityStore
 from nodedb_node.transport.credentials.authority import DAY_S
 from nodedb_node.transport.credentials.files import CredentialFiles
 from nodedb_node.transport.credentials.live import LiveCredentials
@@ -87,6 +87,9 @@ class PeerSecurity:
             self._renewal.authority.remove(NodeId(node_id), now_s)
         except (ChangeRefused, StartError) as error:
             log.error("could not ban a removed node's certificate", node=node_id, why=error)
+
+    def with_complete_crls(self, state: SecurityState, now_s: int) -> SecurityState:
+        return self._renewal.authority.with_complete_crls(state, now_s) if self._renewal else state
 
     def in_cluster(self) -> None:
         """Notes that the node now has peers, so that certificate renewals keep its private key."""

@@ -160,7 +160,9 @@ class ControlProcess:
         security = self._catalog.security()
         self._peers = PeerSecurity(security, self._boot, self._renewing)
         self._sources.peers = self._peers.open(wall_s())
-        self._security = SharedSecurity(security, self._users.documents)
+        self._security = SharedSecurity(
+            security, self._users.documents, self._boot.node_id, self._peers.with_complete_crls
+        )
 
     async def _start_peer_transport(self) -> None:
         self._lane = ProcessTransport(self._boot, asyncio.get_running_loop(), self._memory.own_metrics())
@@ -237,7 +239,7 @@ class ControlProcess:
             if not cluster.node_number_for_id(gone.node_id):
                 self._peers.remove(gone.node_id, wall_s())
         self._peers.in_cluster()
-        self._security.synchronize()
+        self._security.synchronize(wall_s())
 
     def _take_over_groups(self, wanted: LeadGroupsRequest, ended: Callable[[str], None]) -> None:
         """Handles a worker's request to take over groups that another node leads. `ended` gets the error, or ""."""
@@ -377,7 +379,7 @@ class ControlProcess:
         if not request:
             return b"", {}
         certificate = self._peers.issue_node_certificate(node.node_id, request, sealing_key, wall_s())
-        self._security.synchronize()
+        self._security.synchronize(wall_s())
         return certificate, encode_state(self._security.read())
 
     async def _run_cluster_maintenance(self) -> None:
@@ -404,7 +406,7 @@ class ControlProcess:
         await self._membership.sync_splits()
         if self._membership.cluster is None:
             return
-        self._security.synchronize()
+        self._security.synchronize(wall_s())
         await self._membership.update_own_entry()
         self._membership.restart_if_workers_changed()
         await self._membership.expire_backup_replication()
@@ -539,7 +541,9 @@ class ControlProcess:
         so that reported rates average over 5 to 10 seconds."""
         while True:
             self._memory.record_heartbeat(now_us())
+            self._security.log_changes("command")
             self._sources.peers = self._peers.tick(wall_s())
+            self._security.log_changes("renewal")
             self._lane.tick()
             self._stop_if_duplicate_node()
             self._report_if_superseded()

@@ -1,15 +1,14 @@
-"""Synchronizes the node's security catalog (certificates, keys, revocations) with the cluster's replicated copy.
+"""Keeps the node's certificate state (CAs, certificates, pins, revocations) in step with the cluster's replicated one.
 
-Invariant: each node changes its own catalog immediately and independently, so that a certificate can be renewed without
-a majority. Local changes are written to the shared document, and its changes are adopted here. If both have changed, a
-row that only one side changed is taken from that side, and a row that both changed is merged field by field. Pure,
-except for the catalog and the document passed in.
+Invariant: each node changes its own catalog immediately, so that a certificate can be renewed or revoked without a
+majority. The catalog is combined with each version of the shared document (metadata/securitymerge.py), and whatever the
+document lacks is written to it. Nothing here has to survive a restart. Pure, except for the catalog and the document
+passed in.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from functools import partial
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -18,69 +17,63 @@ from nodedb_node.control.documents import ReplicatedMetadata
 from nodedb_node.errors import StartError
 from nodedb_node.membership import documents
 from nodedb_node.membership.documents import ReplaceDocumentReply, SecurityDocument
-from nodedb_node.metadata.security import SecurityState
-from nodedb_node.metadata.securitycatalog import (
-    GENERATION,
-    CatalogSecurity,
-    decode_state,
-    encode_state,
-    three_way_merge_row,
-)
-
-Rows = Mapping[bytes, bytes]
+from nodedb_node.metadata.security import PendingOrders, SecurityState
+from nodedb_node.metadata.securitycatalog import CatalogSecurity, decode_state, encode_state
+from nodedb_node.metadata.securitymerge import describe_changes, merge
 
 
 class SharedSecurity:
-    """Keeps a node's local certificate data (its security catalog) equal to the cluster's replicated copy."""
+    """Shares one node's certificate state, and logs its changes. `complete_crls` returns a state whose revocation lists
+    name all revoked certificates: two nodes may each have signed a list that lacks the other's revocation."""
 
-    def __init__(self, store: CatalogSecurity, shared: ReplicatedMetadata) -> None:
-        self._store, self._documents = store, shared
-        self._agreed: Rows | None = None  # the base for three-way merges: the last common rows; None after a start
-        self._equal_at = (-1, -1)  # version numbers of the (replicated, local) copies when they were last equal
-        self._asking = False
+    def __init__(
+        self,
+        store: CatalogSecurity,
+        shared: ReplicatedMetadata,
+        node_id: str,
+        complete_crls: Callable[[SecurityState, int], SecurityState],
+    ) -> None:
+        self._store, self._documents, self._node_id, self._complete_crls = store, shared, node_id, complete_crls
+        self._logged = store.read()
+        self._equal_at = (-1, -1)  # the document's version and the catalog's generation when they were last equal
+        self._is_writing = False
 
-    def synchronize(self) -> None:
-        """Merges the local certificate data with the replicated copy. Called every second and after changes; cheap if
-        nothing has changed."""
-        if self._asking or not self._documents.known(documents.SECURITY):
+    def read(self) -> SecurityState:
+        return self._store.read()
+
+    def log_changes(self, origin: str) -> None:
+        """Logs what has changed in the catalog since the last call."""
+        before, self._logged = self._logged, self._store.read()
+        if before.generation != self._logged.generation:
+            for line, fields in describe_changes(before, self._logged):
+                log.info(line, **fields, origin=origin)
+
+    def synchronize(self, now_s: int) -> None:
+        """Called every second, which retries failures, and after changes. It is cheap if nothing has changed."""
+        if not self._documents.known(documents.SECURITY):
             return
-        own = self._store.read()
-        versions = self._documents.version(documents.SECURITY), own.generation
-        if versions == self._equal_at:
+        self.log_changes("command")
+        own, version = self._store.read(), self._documents.version(documents.SECURITY)
+        if (version, own.generation) == self._equal_at:
             return
-        found = self._documents.read(documents.SECURITY, SecurityDocument)
-        ours, theirs = encode_state(own), found.rows if found else {}
-        shared = decode_state(dict(theirs))
-        if _rows_without_generation_counter(ours) == _rows_without_generation_counter(theirs):
-            self._agreed = theirs
-            if own.generation < shared.generation:
-                self._store_if_unchanged(own.generation, shared)
-            else:
-                self._equal_at = versions
+        document = self._documents.read(documents.SECURITY, SecurityDocument)
+        shared = decode_state(document.rows if document else {})
+        merged = self._complete_crls(merge(own, shared, self._node_id, now_s), now_s)
+        is_shared = _has_same_rows(merged, shared)
+        if is_shared:
+            merged = replace(merged, pending=PendingOrders())
+        is_stored = _has_same_rows(merged, own) and merged.pending == own.pending
+        # A generation names one state, both in the catalog and in the document.
+        generation = max(own.generation + (not is_stored), shared.generation + (not is_shared))
+        merged = replace(merged, generation=generation)
+        if generation != own.generation and not self._store_if_unchanged(own.generation, merged):
             return
-        # After a start there is no base for the three-way merge. Use the older of the local and the replicated copy as
-        # the base, so the newer one wins and changes made only in the older one are lost.
-        if self._agreed is None:
-            older = found is not None and decode_state(found.rows).generation >= own.generation
-            self._agreed = ours if older else theirs
-        wanted = three_way_merge(self._agreed, ours, theirs)
-        fresh = _rows_without_generation_counter(wanted) != _rows_without_generation_counter(
-            theirs
-        )  # whether the merge changes the replicated copy
-        highest = max(own.generation, shared.generation)
-        # Whether the local copy has the highest version number (generation) but the merge changes its rows, so that the
-        # result needs a new number.
-        same = highest == own.generation and _rows_without_generation_counter(
-            wanted
-        ) != _rows_without_generation_counter(ours)
-        after = replace(decode_state(wanted), generation=highest + (fresh or same))
-        if not self._store_if_unchanged(own.generation, after):
-            return
-        self._agreed = theirs
-        if fresh:
-            self._asking = True
-            rows = encode_state(after)
-            self._documents.replace(documents.SECURITY, SecurityDocument(rows), partial(self._on_replaced, rows))
+        self.log_changes("peer")
+        if is_shared:
+            self._equal_at = version, generation
+        elif not self._is_writing:
+            self._is_writing = True
+            self._documents.replace(documents.SECURITY, SecurityDocument(encode_state(merged)), self._on_replaced)
 
     def _store_if_unchanged(self, expected: int, after: SecurityState) -> bool:
         """Stores `after` if the catalog still has generation `expected`. Returns False if synchronize() must retry."""
@@ -90,32 +83,9 @@ class SharedSecurity:
             log.error("could not store certificate changes from other nodes; will retry", why=error)
             return False
 
-    def read(self) -> SecurityState:
-        return self._store.read()
-
-    def _on_replaced(self, rows: Rows, how: ReplaceDocumentReply) -> None:
-        """Ends a write of the replicated copy. If it lost a race or found no leader, the next synchronize() retries."""
-        self._asking = False
-        if how.done:
-            # Another node may replace these rows before the next merge. With an older base they would then count as a
-            # local change again, and two nodes could undo each other's writes without end.
-            self._agreed = rows
+    def _on_replaced(self, _: ReplaceDocumentReply) -> None:
+        self._is_writing = False
 
 
-def _rows_without_generation_counter(of: Rows) -> Rows:
-    """Returns the rows without the generation counter."""
-    return {key: row for key, row in of.items() if key != GENERATION}
-
-
-def three_way_merge(base: Rows, ours: Rows, theirs: Rows) -> dict[bytes, bytes]:
-    """Returns the three-way merge of the changes that both sides made to `base`."""
-    found = {}
-    for key in ours.keys() | theirs.keys():
-        row, other, before = ours.get(key), theirs.get(key), base.get(key)
-        if row == before:
-            row = other
-        elif row and other and other != before:
-            row = three_way_merge_row(key, before, row, other)
-        if row is not None:
-            found[key] = row
-    return found
+def _has_same_rows(left: SecurityState, right: SecurityState) -> bool:
+    return (left.authorities, left.leaves, left.nodes) == (right.authorities, right.leaves, right.nodes)

@@ -65,6 +65,14 @@ class NodeRow(Struct, frozen=True, kw_only=True):
     removed_s: int = 0
 
 
+class PendingOrders(Struct, frozen=True):
+    """The orders given at this node that the cluster may not have yet, and that the rows alone cannot prove."""
+
+    dropped_pins: frozenset[bytes] = frozenset()
+    withdrawn_holders: frozenset[str] = frozenset()  # the nodes that are to lose the CAs' keys
+    former_holders: dict[bytes, dict[str, bytes]] = {}  # by fingerprint, `wrapped` before this node changed it
+
+
 class SecurityState(Struct, frozen=True, kw_only=True):
     """All CAs, certificates and nodes at one generation."""
 
@@ -72,6 +80,7 @@ class SecurityState(Struct, frozen=True, kw_only=True):
     authorities: Mapping[bytes, AuthorityRow]  # by fingerprint
     leaves: Mapping[str, LeafRow]  # by serial
     nodes: Mapping[str, NodeRow]  # by node id
+    pending: PendingOrders = PendingOrders()  # stays on this node
 
     def live_nodes(self) -> Iterator[NodeRow]:
         return (node for node in self.nodes.values() if not node.removed_s)
@@ -202,6 +211,14 @@ class ReencryptCaKey(Struct, frozen=True, tag="Rewrap"):
     wrapped: dict[str, bytes]
 
 
+class AdmitCaKeyHolder(Struct, frozen=True, tag=True):
+    """An authority's private key, encrypted for a node that joins."""
+
+    fingerprint: bytes
+    node_id: str
+    sealed: bytes
+
+
 class PruneExpired(Struct, frozen=True, tag="Tidy"):
     """Deletes long-expired certificates, and the pins of keys that were replaced `PIN_OVERLAP_S` ago."""
 
@@ -219,6 +236,7 @@ Change = (
     | AcknowledgeGeneration
     | RegisterSealingKey
     | ReencryptCaKey
+    | AdmitCaKeyHolder
     | PruneExpired
 )
 
@@ -300,7 +318,8 @@ def _record_leaf_certificate(state: SecurityState, change: RecordNodeCertificate
     if len(pins) > PINS_MAX:
         raise ChangeRefused(f"node {row.node_id} has {PINS_MAX} keys already: drop one first (nodedb-node cert pins)")
     state = _state_with_node(state, replace(node, pins=pins))
-    return replace(state, leaves={**state.leaves, row.serial: row})
+    pending = replace(state.pending, dropped_pins=state.pending.dropped_pins - {row.spki_sha256})
+    return replace(state, leaves={**state.leaves, row.serial: row}, pending=pending)
 
 
 def _revoke_certificate(state: SecurityState, change: RevokeCertificate) -> SecurityState:
@@ -323,7 +342,8 @@ def _replace_crl(state: SecurityState, change: ReplaceCrl) -> SecurityState:
 def _unpin_node_key(state: SecurityState, change: DropPin) -> SecurityState:
     if change.spki_sha256 not in _require_node(state, change.node_id).pins:
         raise ChangeRefused(f"node {change.node_id} has no such pin")
-    return _state_without_key_pin(state, change.node_id, change.spki_sha256)
+    pending = replace(state.pending, dropped_pins=state.pending.dropped_pins | {change.spki_sha256})
+    return _state_without_key_pin(replace(state, pending=pending), change.node_id, change.spki_sha256)
 
 
 def _remove_node(state: SecurityState, change: RemoveNode) -> SecurityState:
@@ -356,7 +376,18 @@ def _register_sealing_key(state: SecurityState, change: RegisterSealingKey) -> S
 def _replace_sealed_ca_keys(state: SecurityState, change: ReencryptCaKey) -> SecurityState:
     row = _require_authority(state, change.fingerprint)
     _check_ca_key_holders(state, change.wrapped)
-    return _state_with_authority(state, replace(row, wrapped=change.wrapped))
+    pending = replace(
+        state.pending,
+        withdrawn_holders=state.pending.withdrawn_holders.union(row.wrapped).difference(change.wrapped),
+        former_holders={row.fingerprint: row.wrapped} | state.pending.former_holders,
+    )
+    return _state_with_authority(replace(state, pending=pending), replace(row, wrapped=change.wrapped))
+
+
+def _admit_ca_key_holder(state: SecurityState, change: AdmitCaKeyHolder) -> SecurityState:
+    row, added = _require_authority(state, change.fingerprint), {change.node_id: change.sealed}
+    _check_ca_key_holders(state, added)
+    return _state_with_authority(state, replace(row, wrapped=row.wrapped | added))
 
 
 def _prune_expired(state: SecurityState, change: PruneExpired) -> SecurityState:
@@ -431,5 +462,6 @@ _HANDLERS: dict[type[Any], Callable[[SecurityState, Any], SecurityState]] = {
     AcknowledgeGeneration: _record_acknowledged_generation,
     RegisterSealingKey: _register_sealing_key,
     ReencryptCaKey: _replace_sealed_ca_keys,
+    AdmitCaKeyHolder: _admit_ca_key_holder,
     PruneExpired: _prune_expired,
 }

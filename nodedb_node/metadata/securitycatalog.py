@@ -16,11 +16,9 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Sequence
-from typing import Any
 
 import lmdb
 import msgspec
-from msgspec import Struct
 
 from nodedb_node.errors import UNREADABLE, ExitCode, StartError
 from nodedb_node.metadata.checksum import checksummed_transaction
@@ -30,6 +28,7 @@ from nodedb_node.metadata.security import (
     Change,
     LeafRow,
     NodeRow,
+    PendingOrders,
     SecurityState,
     apply_changes,
 )
@@ -37,7 +36,7 @@ from nodedb_node.metadata.security import (
 _TABLE = b"security"
 GENERATION = b"generation"
 _AUTHORITY, _LEAF, _NODE = b"authority/", b"leaf/", b"node/"
-_KINDS: dict[bytes, type[Struct]] = {_AUTHORITY: AuthorityRow, _LEAF: LeafRow, _NODE: NodeRow}
+_PENDING = b"pending"
 
 
 class CatalogSecurity:
@@ -96,6 +95,8 @@ class CatalogSecurity:
         for key, row in new.items():
             if old.get(key) != row:
                 transaction.put(key, row)
+        if after.pending != before.pending:
+            transaction.put(_PENDING, msgspec.msgpack.encode(after.pending))
         self._write_hint(after.generation)
 
     def _commit_changes(self, expected: int, changes: Sequence[Change]) -> SecurityState:
@@ -130,49 +131,12 @@ def _read_stored_generation(view: lmdb.Transaction) -> int:
 
 
 def encode_state(of: SecurityState) -> dict[bytes, bytes]:
-    """Encodes a state as the catalog's keys and values."""
+    """Encodes a state as the catalog's keys and values, without the pending orders, which are not shared."""
     encode = msgspec.msgpack.encode
     found = {_AUTHORITY + key: encode(row) for key, row in of.authorities.items()}
     found |= {_LEAF + serial.encode(): encode(row) for serial, row in of.leaves.items()}
     found |= {_NODE + node_id.encode(): encode(row) for node_id, row in of.nodes.items()}
     return found | {GENERATION: encode(of.generation)}
-
-
-def three_way_merge_row(key: bytes, before: bytes | None, ours: bytes, theirs: bytes) -> bytes:
-    """Merges two nodes' concurrent changes to a row. `before` is their common ancestor, or None."""
-    kind = next((kind for prefix, kind in _KINDS.items() if key.startswith(prefix)), None)
-    if kind is None:
-        return ours
-    row, other = msgspec.msgpack.decode(ours, type=kind), msgspec.msgpack.decode(theirs, type=kind)
-    old = msgspec.msgpack.decode(before, type=kind) if before else None
-    values = {
-        name: _three_way_merge_value(getattr(old, name, None), getattr(row, name), getattr(other, name))
-        for name in kind.__struct_fields__
-    }
-    if isinstance(row, AuthorityRow) and isinstance(other, AuthorityRow):
-        newest = row if row.crl_number >= other.crl_number else other
-        values |= {"crl": newest.crl, "crl_number": newest.crl_number}  # a CRL and its number must match
-    return msgspec.msgpack.encode(kind(**values))
-
-
-def _three_way_merge_value(before: Any, ours: Any, theirs: Any) -> Any:
-    if theirs in (before, ours):
-        return ours
-    if ours == before:
-        return theirs
-    match ours:
-        case dict():
-            old = before or {}
-            kept = {key for key in ours.keys() | theirs.keys() if key not in old or (key in ours and key in theirs)}
-            return {key: _three_way_merge_value(old.get(key), ours.get(key), theirs.get(key)) for key in kept}
-        case tuple():
-            old = before or ()
-            return tuple(
-                one for one in dict.fromkeys(ours + theirs) if one not in old or (one in ours and one in theirs)
-            )
-        case int():
-            return max(ours, theirs)
-    return ours
 
 
 def decode_state(found: dict[bytes, bytes]) -> SecurityState:
@@ -186,4 +150,5 @@ def decode_state(found: dict[bytes, bytes]) -> SecurityState:
         authorities={row.fingerprint: row for row in authorities},
         leaves={row.serial: row for row in leaves},
         nodes={row.node_id: row for row in nodes},
+        pending=decode(found[_PENDING], type=PendingOrders) if _PENDING in found else PendingOrders(),
     )

@@ -9,6 +9,7 @@ certificates is in use. Times are arguments. The caller of `issue` decides who m
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from cryptography import x509
 
@@ -16,6 +17,7 @@ from nodedb_node.ids import ClusterId, NodeId
 from nodedb_node.metadata.security import (
     AcknowledgeGeneration,
     AddAuthority,
+    AdmitCaKeyHolder,
     AuthorityRow,
     Change,
     ChangeRefused,
@@ -32,6 +34,7 @@ from nodedb_node.metadata.security import (
     RevokeCertificate,
     SecurityState,
     SecurityStore,
+    apply,
     apply_changes,
 )
 from nodedb_node.transport.credentials import authority, spiffe, trust
@@ -88,14 +91,18 @@ class CertificateAuthority:
         self._change_with_retries(compute_changes)
 
     def admit(self, node_id: NodeId, sealing_key: bytes) -> None:
-        """Seals the CA keys for a node that has joined, so that any node can issue certificates."""
-        self._change_with_retries(
-            lambda state: (
-                [] if state.nodes[node_id].sealing_key == sealing_key else [RegisterSealingKey(node_id, sealing_key)]
-            )
-        )
-        live = [NodeId(node.node_id) for node in self._store.read().live_nodes() if node.sealing_key]
-        self.reseal_ca_keys(live)
+        """Seals the CA keys for a node that has joined, so that it can issue certificates too."""
+
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
+            if state.nodes[node_id].sealing_key == sealing_key:
+                return []
+            changes: list[Change] = [RegisterSealingKey(node_id, sealing_key)]
+            for mark, row in state.authorities.items():
+                sealed = self._seal_for_nodes(self._decrypt_ca_key(row).key, mark, {node_id: sealing_key})
+                changes.append(AdmitCaKeyHolder(mark, node_id, sealed[node_id]))
+            return changes
+
+        self._change_with_retries(compute_changes)
 
     def issue(self, request_der: bytes, node_id: NodeId, now_s: int) -> LeafRow:
         """Returns a certificate for the key of a signing request, or raises RequestError. A key keeps its current
@@ -207,6 +214,20 @@ class CertificateAuthority:
             return changes
 
         self._change_with_retries(compute_changes)
+
+    def with_complete_crls(self, state: SecurityState, now_s: int) -> SecurityState:
+        """Returns the state with a new revocation list wherever one lacks a revoked certificate, if this node can sign
+        it. Nothing is stored."""
+        for row in state.authorities.values():
+            revoked = [leaf for leaf in state.leaves.values() if leaf.issuer == row.fingerprint and leaf.revoked_s]
+            if not revoked:
+                continue
+            listed = {entry.serial_number for entry in x509.load_der_x509_crl(row.crl)}
+            if any(int(leaf.serial, 16) not in listed for leaf in revoked):
+                with suppress(ChangeRefused):  # a node that holds the key will sign it
+                    number, crl = self._next_crl(state, row, now_s)
+                    state = apply(state, ReplaceCrl(row.fingerprint, crl, number))
+        return state
 
     def acknowledge(self, generation: int) -> None:
         """Confirms that all processes of this node use this generation of trust, if a new CA waits for that."""
