@@ -99,11 +99,11 @@ class ClientsSection(Struct, frozen=True):
     ] = 64 * MIB
     password_file: Annotated[
         str,
-        describe_setting("path", "File whose first line becomes the default user's password at each start."),
+        describe_setting("path", "File with the default user's password, applied at a start if it has changed."),
     ] = ""
     users_file: Annotated[
         str,
-        describe_setting("path", "Redis ACL file that is loaded at the first start only."),
+        describe_setting("path", "Redis ACL file, whose changed lines are applied at a start."),
     ] = ""
     keyspace_events: Annotated[
         str,

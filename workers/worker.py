@@ -180,6 +180,7 @@ class Worker:
             AccessEngine(self.engine, self._table),
             self.metrics,
             boot.config.clients,
+            boot.cluster_id,
             boot.worker == 0,
             self.loop,
             now_us,
@@ -422,7 +423,7 @@ class Worker:
         log.info("worker serves", port=boot.ports.workers[boot.worker], wal=wal.backend, direct=wal.direct)
         gc.collect()
         gc.freeze()
-        self.link.schedule_tick()
+        self.link.start_ticking()
         self.sessions.local_admin.restore_settings()  # it has missed the changes since its start
         self.sessions.cold.start_archiving()
         self.sessions.arrays.start_pruning()

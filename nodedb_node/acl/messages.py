@@ -1,7 +1,7 @@
 """Messages about users between control and workers, over their rings. Data only.
 
 Invariant: a user's record is bytes that workers make and read (workers/acl); control orders, stores and hands out
-versions of the whole set, and never looks inside one. A version is a number that grows by one with each change.
+versions of the whole set, and knows only where a record has its passwords. A version grows by one with each change.
 """
 
 from typing import Final
@@ -14,32 +14,52 @@ CHANGE: Final = 1
 ACK: Final = 2
 DENIED: Final = 3
 READ_LOG: Final = 4
+FILES: Final = 12
 # Control to worker.
 USERS: Final = 16
 WELCOME: Final = 17
 RESULT: Final = 18
 LOG: Final = 19
 
+DEFAULT: Final = b"default"
+# The key of an entry in the configuration's files is one of these, followed by the user's name.
+RULES: Final = b"r"
+PASSWORDS: Final = b"p"
+
 
 class ChangeUsers(Struct, frozen=True, array_like=True):
-    """Stores `puts` and deletes `drops` if the users are still at version `expected`. `settles`: the change includes
-    the users from the configuration, so clients may be accepted."""
+    """Stores `puts` and deletes `drops` if the users are still at version `expected`."""
 
     expected: int
     puts: list[tuple[bytes, bytes]] = []
     drops: list[bytes] = []
-    settles: bool = False
+
+
+class FileEntry(Struct, frozen=True, array_like=True):
+    """A user's rules or passwords in a file. `record` is the whole user."""
+
+    digest: bytes
+    record: bytes
+
+
+class ConfiguredUsers(Struct, frozen=True, array_like=True):
+    """What worker 0 has read in users_file and password_file. The answer is a ChangeUsersReply."""
+
+    entries: dict[bytes, FileEntry] = {}
+    users_file_digest: bytes = b""
+    keeps_users_file: bool = False  # that file is as before, so its entries are left out
+    has_password_file: bool = False
 
 
 class UsersUpdate(Struct, frozen=True, array_like=True):
-    """The users at `version`: all of them, or the changes since the previous version. `unsettled`: worker 0 must add
-    the users from the configuration."""
+    """The users at `version`: all of them, or the changes since the previous version."""
 
     version: int
     full: bool
-    unsettled: bool
     puts: list[tuple[bytes, bytes]]
     drops: list[bytes]
+    had_named_users: bool = False  # there has been a user other than `default`
+    wants_files: bytes | None = None  # if set, worker 0 must read the files; it is users_file's last known digest
 
 
 class UsersAck(Struct, frozen=True, array_like=True):

@@ -41,7 +41,7 @@ def refill_catalog(boot: BootParams, memory: SharedProcessTable, catalog: Catalo
         )
     try:
         if users := decode_if_same_cluster(found[documents.USERS].data, boot.cluster_id, UsersDocument):
-            catalog.put_users(sorted(users.users.items()), sorted(catalog.users()[0].keys() - users.users.keys()), 1)
+            catalog.put_users_of_cluster(users.users, users.history)
         catalog.put_documents({number: document.version for number, document in found.items()})
     except CannotStore as error:
         raise StartError(ExitCode.IO, str(error)) from error

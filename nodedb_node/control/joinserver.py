@@ -30,6 +30,7 @@ from nodedb_node.host.secret import derive_key_from_secret_file
 from nodedb_node.lograte import LogRateLimiter
 from nodedb_node.membership import forming, joinwire, levels, rules
 from nodedb_node.membership.cluster import Cluster, Node
+from nodedb_node.membership.documents import UsersDocument
 from nodedb_node.membership.joinwire import BY_SECRET, EncryptedMessage, JoinReply, JoinRequest
 from nodedb_node.membership.rules import Refused
 from nodedb_node.metadata.security import ChangeRefused
@@ -48,16 +49,18 @@ Certify = Callable[[Node, bytes, bytes], Awaitable[tuple[bytes, dict[bytes, byte
 
 class JoinServer:
     """The join server of one control process. `certify` returns a joining node's certificate and the rows of the
-    security catalog. `safety` returns None while the node has no peers."""
+    security catalog. `users` returns the users with their version. `safety` returns None without peers."""
 
     def __init__(
         self,
         boot: BootParams,
         membership: MembershipManager,
         certify: Certify,
+        users: Callable[[], tuple[UsersDocument, int]],
         safety: Callable[[], QuorumGuard | None],
     ) -> None:
         self._boot, self._membership, self._certify, self._safety = boot, membership, certify, safety
+        self._users = users
         self.port = PeerPort(boot.ports.peers_host, boot.ports.peers[0])
         self._serving: set[asyncio.Task[None]] = set()
         self._open = asyncio.Semaphore(AT_ONCE)
@@ -178,9 +181,8 @@ class JoinServer:
             vacate = await self._plan_removal_of_old_identity(members.cluster, request) if token == BY_SECRET else None
             members, node = await self._membership.join(token, request, seen_as, here_as, vacate)
             certificate, rows = await self._certify(node, request.certificate_request, request.sealing_key)
-            return JoinReply(
-                "", members.cluster, node.number, certificate, rows, platform.machine(), self._boot.families
-            )
+            machine, families = platform.machine(), self._boot.families
+            return JoinReply("", members.cluster, node.number, certificate, rows, machine, families, *self._users())
         except (Refused, ChangeRefused, RequestError, TimeoutError) as error:
             return JoinReply(why=str(error) or "the cluster did not decide in time: try again")
 

@@ -79,7 +79,7 @@ class MirrorProcessManager:
         if self._state.receivers(self._owner):
             with suppress(OSError):  # the disk is full; the next periodic check tries again
                 retention.start_keeping_segments(self._logs)
-        self._users.are_mirrored = self._state.upstream is not None
+        self._users.shared.are_mirrored = self._state.upstream is not None
         self._changed.set()
         if self._users.documents.known(documents.MIRRORS):
             self._told.set()
@@ -178,7 +178,7 @@ class MirrorProcessManager:
             hosts={node.node_id: node.host for node in cluster.nodes} if cluster else {},
             level=cluster.level_in_use if cluster else levels.OWN,
             recoveries=cluster.recoveries if cluster else 0,
-            users=self._users.records,
+            users=self._users.shared.workers.users,
         )
 
     # ---- operators ----

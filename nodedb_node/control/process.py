@@ -178,7 +178,13 @@ class ControlProcess:
             self._membership, self._leaders, self._users.broadcast_splits, self._workers_are_ready
         )
         self._splitting.resend_pending()
-        self._joining = JoinServer(self._boot, self._membership, self._issue_node_certificate, lambda: self._safety)
+        self._joining = JoinServer(
+            self._boot,
+            self._membership,
+            self._issue_node_certificate,
+            self._users.shared.for_joining_node,
+            lambda: self._safety,
+        )
         self._lane.tcp_port = self._joining.port
         if self._membership.cluster is not None:
             self._on_cluster_changed(self._membership.cluster)

@@ -1,10 +1,6 @@
 """Control's end of the shared-memory message rings: sends the ACL users to workers, receives their user changes and ACL
 denials, and exchanges shared documents (replicated cluster metadata) with worker 0. Does I/O.
 
-In a cluster the users are a shared document. A change is written there before it is acknowledged, and other nodes'
-changes are adopted as they arrive. After a start, before there is a leader, the users in the catalog apply. Users from
-the configuration take effect here immediately, and are added to the document as soon as possible.
-
 Invariant: a worker's start and death are noticed in order with its messages, and a turn ends with the wake-up eventfd
 armed or signalled. Messages for a full ring wait in the ring set's overflow buffer instead of being dropped. The
 supervisor replaces a worker that reads nothing for so long that this fills up.
@@ -24,15 +20,15 @@ from msgspec import Struct
 from nodedb_node import log
 from nodedb_node.acl import messages
 from nodedb_node.acl.denials import AclLog
-from nodedb_node.acl.distribution import OutgoingMessage, UserDistributor
+from nodedb_node.acl.distribution import OutgoingMessage
 from nodedb_node.control.documents import ReplicatedMetadata
 from nodedb_node.control.memory import SharedProcessTable
-from nodedb_node.errors import Kind
+from nodedb_node.control.sharedusers import SharedUsers
 from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import CONTROL
 from nodedb_node.membership import documents
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.membership.documents import ReplaceDocumentReply
+from nodedb_node.membership.documents import MetadataDocument
 from nodedb_node.membership.mirrors import SourceLink
 from nodedb_node.metadata.catalog import CannotStore, Catalog
 from nodedb_node.native import shm
@@ -46,22 +42,20 @@ WORKER_0 = 1  # worker 0's process number
 
 
 class UserSync:
-    """Stores the node's ACL users and distributes them to the workers."""
+    """Passes messages between the workers and the rest of control."""
 
     def __init__(self, boot: BootParams, memory: SharedProcessTable, catalog: Catalog) -> None:
-        users, version = catalog.users()
         clients = boot.config.clients
-        settled = not (clients.password_file or (clients.users_file and version == 0))
-        self._distribution = UserDistributor(users, version, settled, catalog.put_users)
         self._denials = AclLog()
-        self._sharing = False  # _sync_replicated_users is writing the cluster's replicated user list
-        self._own: dict[bytes, bytes] = {}  # users from the configuration that are not yet in the replicated user list
         self._catalog, self._shared_memory = catalog, memory.shared
         self.documents = ReplicatedMetadata(
             boot.cluster_id, self._send_to_worker_0, catalog.documents(), self._store_document_versions
         )
-        self.documents.watch(documents.USERS, self._sync_replicated_users)
-        self.cluster = boot.cluster
+        has_files = bool(clients.password_file or clients.users_file)
+        self.shared = SharedUsers(
+            catalog, self.documents, self._send, has_files=has_files, is_member=boot.cluster is not None
+        )
+        self._distribution = self.shared.workers
         # Moves the leadership of groups to this node; calls back with the error, or "".
         self.lead: Callable[[documents.LeadGroupsRequest, Callable[[str], None]], None]
         self.on_reaped: Callable[[int, int], None] = lambda process, generation: None
@@ -69,7 +63,6 @@ class UserSync:
         # Pending requests of the mirror process, by id: (process that was asked, callback).
         self._mirror_requests: dict[int, tuple[int, Callable[[bytes | None], None]]] = {}
         self._mirror_request = 0
-        self.are_mirrored = False  # this cluster is a mirror, so its ACL users come from the source cluster
         self._source = b""  # the encoded link to a mirror's source cluster, as last sent to the workers
         self.worker_states: dict[int, WorkerState] = {}  # the last report of each running worker, by process number
         self._rings = NativeRingSet(memory.shared, CONTROL, boot.bell_fds, boot.config.ring.overflow_bytes)
@@ -107,6 +100,8 @@ class UserSync:
         if alive and (another or worker not in self._alive):
             self._alive.add(worker)
             self._send(self._distribution.on_worker_start(worker))
+            if worker == WORKER_0 and self.shared.awaits_users:
+                self._send_to_worker(worker, documents.FETCH, 0, b"")
             if self._source:
                 self._send_to_worker(worker, documents.SOURCE, 0, self._source)
         elif not alive and worker in self._alive:
@@ -119,7 +114,12 @@ class UserSync:
         worker, distribution = message.peer, self._distribution
         match message.type:
             case messages.CHANGE:
-                self._change_users(worker, message.request_id, _decode_message(message.data, messages.ChangeUsers))
+                self.shared.change(worker, message.request_id, _decode_message(message.data, messages.ChangeUsers))
+            case messages.FILES:
+                configured = _decode_message(message.data, messages.ConfiguredUsers)
+                self.shared.apply_files(worker, message.request_id, configured)
+            case documents.FETCHED if self.shared.awaits_users:
+                self._adopt_first_users(msgspec.msgpack.decode(message.data, type=list[MetadataDocument]))
             case messages.ACK:
                 self._send(distribution.on_worker_ack(worker, _decode_message(message.data, messages.UsersAck).version))
             case messages.DENIED:
@@ -140,20 +140,6 @@ class UserSync:
                 known = self.documents.handle_message(message.type, message.request_id, message.data)
                 assert known, f"a worker sent a message of type {message.type}"
 
-    def _change_users(self, worker: int, request: int, change: messages.ChangeUsers) -> None:
-        try:
-            if self.are_mirrored and not change.settles:
-                self._send([OutgoingMessage(worker, messages.ChangeUsersReply(False, Kind.READONLY.value), request)])
-            elif self.cluster is None or change.settles or change.expected != self._distribution.version:
-                self._send(self._distribution.change(worker, request, change))
-                self._own |= dict(change.puts) if change.settles else {}
-                self._sync_replicated_users()
-            else:
-                self._replicate_user_change(worker, request, change)
-        except CannotStore as error:
-            log.error("users were not changed", reason=error)
-            self._send([OutgoingMessage(worker, messages.ChangeUsersReply(False, str(error)), request)])
-
     # ---- with other nodes ----
 
     def _store_document_versions(self, versions: dict[int, int]) -> None:
@@ -162,47 +148,11 @@ class UserSync:
         except CannotStore as error:
             log.error("could not store document versions; a restart may adopt outdated ones", reason=error)
 
-    def _replicate_user_change(self, worker: int, request: int, change: messages.ChangeUsers) -> None:
-        """Writes a user change to the replicated user list. It takes effect here once it has been replicated back, like
-        a change from any other node."""
-        users = self._distribution.users | dict(change.puts)
-        for name in change.drops:
-            users.pop(name, None)
-
-        def on_replication_finished(how: ReplaceDocumentReply) -> None:
-            if how.done:
-                self._send(self._distribution.acknowledge_when_enforced(worker, request))
-            else:
-                self._send([OutgoingMessage(worker, messages.ChangeUsersReply(False, how.why), request)])
-
-        self.documents.replace(documents.USERS, documents.UsersDocument(users), on_replication_finished)
-
-    def _sync_replicated_users(self) -> None:
-        """Adopts the cluster's replicated user list, and adds to it the users that only this node has."""
-        if self.cluster is None or not self.documents.known(documents.USERS):
-            return
-        shared = self.documents.read(documents.USERS, documents.UsersDocument)
-        wanted = (shared.users if shared else self._distribution.users) | self._own
-        try:
-            self._send(self._distribution.replace_all_users(wanted))
-        except CannotStore as error:
-            log.error("could not store user changes from other nodes; will retry at the next change", reason=error)
-        if shared is not None and shared.users == wanted:
-            self._own = {}
-        elif wanted and not self._sharing:
-            self._sharing = True
-            self.documents.replace(documents.USERS, documents.UsersDocument(wanted), self._on_users_replaced)
-
-    def _on_users_replaced(self, how: ReplaceDocumentReply) -> None:
-        """Ends a write of the replicated user list. If it lost a race or found no leader, `tick` retries."""
-        self._sharing = False
-
-    def tick(self) -> None:
-        """Retries adding this node's users to the replicated user list. Called every second."""
-        if self._own or (
-            self.cluster is not None and self.documents.read(documents.USERS, documents.UsersDocument) is None
-        ):
-            self._sync_replicated_users()
+    def _adopt_first_users(self, fetched: list[MetadataDocument]) -> None:
+        """A failure to store them ends the process, and its successor asks again."""
+        users = next(document for document in fetched if document.number == documents.USERS)
+        self.documents.handle_reports([messages.encode(users)])
+        self.shared.adopt_first_users(self.documents.read(documents.USERS, documents.UsersDocument))
 
     def _reply_to_takeover(self, worker: int, request: int, refused: str) -> None:
         self._send([OutgoingMessage(worker, messages.ChangeUsersReply(not refused, refused), request)])
@@ -210,10 +160,10 @@ class UserSync:
 
     def broadcast_cluster(self, cluster: Cluster) -> None:
         """Sends the new member list to every worker. From now on, users are shared with the cluster."""
-        self.cluster = cluster
+        self.shared.is_member = True
         for worker in sorted(self._alive):
             self._send_to_worker(worker, documents.CLUSTER, 0, messages.encode(cluster))
-        self._sync_replicated_users()
+        self.shared.synchronize()
         self._rings.publish()
 
     def broadcast_splits(self, wanted: dict[int, int]) -> None:
@@ -230,27 +180,13 @@ class UserSync:
                 self._send_to_worker(worker, documents.SOURCE, 0, data)
             self._rings.publish()
 
-    @property
-    def records(self) -> dict[bytes, bytes]:
-        """Each ACL user's stored record, by name."""
-        return self._distribution.users
-
     def adopt_source_users(self, users: dict[bytes, bytes], ended: Callable[[str], None]) -> None:
-        """Replaces all users by the source cluster's, and calls `ended` with the error, or "". If the source has no
-        record for its default user, the mirror keeps its own, and so its password."""
-        users = {name: record for name, record in self._distribution.users.items() if name == b"default"} | users
-        if users == self._distribution.users:
-            ended("")
-        elif self.cluster is not None:
-            wanted = documents.UsersDocument(users)
-            self.documents.replace(documents.USERS, wanted, lambda how: ended("" if how.done else how.why or "a race"))
-        else:
-            try:
-                self._send(self._distribution.replace_all_users(users))
-                self._rings.publish()
-                ended("")
-            except CannotStore as error:
-                ended(str(error))
+        self.shared.adopt_source_users(users, ended)
+        self._rings.publish()
+
+    def tick(self) -> None:
+        self.shared.tick()
+        self._rings.publish()
 
     def forward_mirror_request(self, worker: int, request: bytes, ended: Callable[[bytes | None], None]) -> None:
         """Forwards the mirror process's request to a worker. `ended` gets the reply, or None if it is not ready."""

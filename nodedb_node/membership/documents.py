@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec import Struct
 
+from nodedb_node.acl.files import UserHistory
 from nodedb_node.membership.cluster import Cluster
 
 MEMBERS: Final = 0
@@ -40,7 +41,7 @@ FIND_PLACES: Final = 22
 CHECK: Final = 23  # the body is a `Check`, `Resume` or `Scrub` (rpc/orders.py)
 SPLITS: Final = 24  # the splits that a single node must perform: {child: first vShard}
 SOURCE: Final = 25  # the body is a `SourceLink` (membership/mirrors.py), or nil if the cluster is no mirror
-FETCH: Final = 26  # asks for the leader's documents, to refill the catalog
+FETCH: Final = 26  # asks for the leader's documents, for a catalog that lacks them
 
 
 class MetadataDocument(Struct, frozen=True, array_like=True):
@@ -101,9 +102,10 @@ class MembersDocument(Struct, frozen=True):
 
 
 class UsersDocument(Struct, frozen=True, array_like=True):
-    """USERS: each user's record by name."""
+    """USERS: each user's record by name. Version 0.10.0 skips the history."""
 
     users: dict[bytes, bytes]
+    history: UserHistory = UserHistory()
 
 
 class SecurityDocument(Struct, frozen=True, array_like=True):

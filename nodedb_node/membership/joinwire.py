@@ -21,6 +21,7 @@ from nodedb_node.errors import UNREADABLE
 from nodedb_node.families import ConfiguredKeyFamilies
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, Node
+from nodedb_node.membership.documents import UsersDocument
 from nodedb_node.membership.forming import OTHER_SECRET, NodePresence
 
 VERSION = 1
@@ -59,6 +60,8 @@ class JoinReply(Struct, frozen=True):
     security: dict[bytes, bytes] = {}  # rows of metadata/securitycatalog.py
     machine: str = "x86_64"  # the cluster's processor architecture
     families: tuple[str, ...] = ()  # the cluster's table of key families
+    users: UsersDocument | None = None  # version 0.10.0 sends none
+    users_version: int = 0  # the node ignores older versions of that document while it catches up
 
 
 class EncryptedMessage(Struct, frozen=True):

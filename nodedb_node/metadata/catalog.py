@@ -26,6 +26,7 @@ from typing import Any, Self
 import lmdb
 import msgspec
 
+from nodedb_node.acl.files import LocalUserState, UserHistory
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.lmdb_format import refuse_foreign_format
 from nodedb_node.metadata.checksum import checksummed_transaction, is_intact
@@ -43,6 +44,7 @@ _NODE = b"node"
 _SETTINGS = b"settings"
 _USERS = b"users"
 _USERS_VERSION = b"users version"
+_USER_STATE = b"user state"
 _DOCUMENTS = b"documents"
 _FORMAT = b"format"
 _IDENTITY = b"identity"
@@ -192,8 +194,15 @@ class Catalog:
         version = self._get(self._node, _USERS_VERSION)
         return found, 0 if version is None else msgspec.msgpack.decode(version, type=int)
 
-    def put_users(self, puts: list[tuple[bytes, bytes]], drops: list[bytes], version: int) -> None:
-        """Stores and deletes users and sets their version, in one durable transaction. Raises CannotStore."""
+    def user_state(self) -> LocalUserState | None:
+        """What was stored with the users; None if nothing was."""
+        stored = self._get(self._node, _USER_STATE)
+        return None if stored is None else msgspec.msgpack.decode(stored, type=LocalUserState)
+
+    def put_users(
+        self, puts: list[tuple[bytes, bytes]], drops: list[bytes], version: int, state: LocalUserState | None = None
+    ) -> None:
+        """Stores and deletes users, and sets their version and state, in one transaction. Raises CannotStore."""
         for name, record in puts:
             if len(name) > USER_NAME_BYTES_MAX or len(record) > USER_BYTES_MAX:
                 raise ValueError(f"user {name[:40]!r}: name takes {USER_NAME_BYTES_MAX} B, record {USER_BYTES_MAX} B")
@@ -204,8 +213,15 @@ class Catalog:
                 for name in drops:
                     change.delete(b"u" + name, db=self._users)
                 change.put(_USERS_VERSION, msgspec.msgpack.encode(version), db=self._node)
+                if state is not None:
+                    change.put(_USER_STATE, msgspec.msgpack.encode(state), db=self._node)
         except (lmdb.Error, OSError) as error:
             raise CannotStore(f"users cannot be stored: {error}") from error
+
+    def put_users_of_cluster(self, users: dict[bytes, bytes], history: UserHistory) -> None:
+        """Gives a new catalog its cluster's users, which the node's files then leave alone. Raises CannotStore."""
+        state = LocalUserState(history, is_joining=True)
+        self.put_users(sorted(users.items()), sorted(self.users()[0].keys() - users.keys()), 1, state)
 
     def documents(self) -> dict[int, int]:
         """The newest version that this node has known of each document of the cluster, by number."""

@@ -84,7 +84,12 @@ def convert_to_single_node(
     finally:
         data.close()
     with Catalog.open(Path(path) / "catalog") as catalog:
-        security = catalog.security()
-        known = security.read().generation
-        security.adopt(known, replace(EMPTY, generation=known + 1))
-        catalog.put_documents({})  # document versions restart from those in the store
+        detach_catalog(catalog)
+
+
+def detach_catalog(catalog: Catalog) -> None:
+    """Discards the former cluster's certificates, and keeps its users."""
+    security = catalog.security()
+    known = security.read().generation
+    security.adopt(known, replace(EMPTY, generation=known + 1))
+    catalog.put_documents({})  # document versions restart from those in the store

@@ -18,15 +18,16 @@ from pathlib import Path
 import msgspec
 
 from nodedb_node import __version__
+from nodedb_node.acl.files import LocalUserState
 from nodedb_node.config import Config, host_and_port
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.families import families_from_settings
 from nodedb_node.host import datadir, pinplan
-from nodedb_node.membership import joinwire, levels, rules
+from nodedb_node.membership import documents, joinwire, levels, rules
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.joinwire import EncryptedMessage, JoinReply, JoinRequest
 from nodedb_node.membership.rules import Refused
-from nodedb_node.metadata.catalog import Catalog, NodeIdentity
+from nodedb_node.metadata.catalog import CannotStore, Catalog, NodeIdentity
 from nodedb_node.metadata.securitycatalog import decode_state
 from nodedb_node.system import read_text
 from nodedb_node.transport.credentials.files import CredentialFiles
@@ -217,6 +218,19 @@ def _create_member_files(path: str, answer: JoinReply, cluster: Cluster, node_id
     datadir.replace_file(path, "layout", datadir.json_with_checksum(layout))
     with Catalog.open(Path(path) / "catalog") as catalog:
         catalog.claim(NodeIdentity(cluster_id=cluster.cluster_id, node_id=node_id, groups=cluster.groups), 0)
-        if answer.security:
-            store = catalog.security()
-            store.adopt(store.generation(), decode_state(answer.security))
+        fill_catalog(catalog, answer)
+
+
+def fill_catalog(catalog: Catalog, answer: JoinReply) -> None:
+    """Stores the cluster's users and certificates, which the node needs before it serves anyone. Raises StartError."""
+    try:
+        if answer.users is None:
+            catalog.put_users([], [], 0, LocalUserState(awaits_users=True))
+        else:
+            catalog.put_users_of_cluster(answer.users.users, answer.users.history)
+            catalog.put_documents({documents.USERS: answer.users_version})
+    except CannotStore as error:
+        raise StartError(ExitCode.IO, str(error)) from error
+    if answer.security:
+        store = catalog.security()
+        store.adopt(store.generation(), decode_state(answer.security))

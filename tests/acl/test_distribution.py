@@ -1,18 +1,19 @@
-"""The order of changes: durable first, done when every serving worker has it, nobody welcome before that."""
+"""The order of changes: done when every serving worker has it, nobody welcome before that."""
 
 from nodedb_node.acl.denials import ENTRIES_MAX, AclLog
 from nodedb_node.acl.distribution import OutgoingMessage, UserDistributor
-from nodedb_node.acl.messages import AclLogEntry, ChangeUsers, ChangeUsersReply, UsersUpdate
+from nodedb_node.acl.messages import AclLogEntry, ChangeUsersReply, UsersUpdate
 
 
 class Desk:
-    """A distribution and what it was asked to store."""
+    """A distribution with one user."""
 
-    def __init__(self, settled: bool = True) -> None:
-        self.stored: list[int] = []
-        self.distribution = UserDistributor(
-            {b"a": b"1"}, 7, settled, lambda puts, drops, version: self.stored.append(version)
-        )
+    def __init__(self) -> None:
+        self.distribution = UserDistributor({b"a": b"1"}, 7, True)
+
+    def change(self, worker: int, request: int) -> list[OutgoingMessage]:
+        letters = self.distribution.broadcast([(b"b", b"2")], [], True)
+        return letters + self.distribution.acknowledge_when_enforced(worker, request)
 
     def serving(self, *workers: int) -> "Desk":
         for worker in workers:
@@ -21,13 +22,9 @@ class Desk:
         return self
 
 
-def put(expected: int, **users: str) -> ChangeUsers:
-    return ChangeUsers(expected, [(name.encode(), record.encode()) for name, record in users.items()])
-
-
 def test_a_new_worker_gets_everything_and_is_welcome_when_it_has_it() -> None:
     distribution = Desk().distribution
-    assert distribution.on_worker_start(1) == [OutgoingMessage(1, UsersUpdate(7, True, False, [(b"a", b"1")], []))]
+    assert distribution.on_worker_start(1) == [OutgoingMessage(1, UsersUpdate(7, True, [(b"a", b"1")], [], True))]
     assert distribution.on_worker_ack(1, 7) == [OutgoingMessage(1, None)]
     assert distribution.on_worker_ack(1, 7) == []
 
@@ -35,8 +32,7 @@ def test_a_new_worker_gets_everything_and_is_welcome_when_it_has_it() -> None:
 def test_a_change_is_answered_when_every_serving_worker_has_it() -> None:
     desk = Desk().serving(1, 2)
     desk.distribution.on_worker_start(3)  # recovers still: told, but not waited for
-    letters = desk.distribution.change(1, 50, put(7, b="2"))
-    assert desk.stored == [8]
+    letters = desk.change(1, 50)
     assert [letter.worker for letter in letters] == [1, 2, 3]
     assert desk.distribution.on_worker_ack(1, 8) == []
     assert desk.distribution.on_worker_ack(2, 8) == [OutgoingMessage(1, ChangeUsersReply(True), 50)]
@@ -45,42 +41,35 @@ def test_a_change_is_answered_when_every_serving_worker_has_it() -> None:
 def test_a_late_worker_is_welcomed_behind_the_change() -> None:
     desk = Desk().serving(1)
     desk.distribution.on_worker_start(2)
-    desk.distribution.change(1, 50, put(7, b="2"))
+    desk.change(1, 50)
     assert desk.distribution.on_worker_ack(1, 8) == [OutgoingMessage(1, ChangeUsersReply(True), 50)]
     assert desk.distribution.on_worker_ack(2, 7) == [
         OutgoingMessage(2, None)
     ]  # the ring holds the change before the welcome
 
 
-def test_a_change_from_an_older_version_is_refused() -> None:
-    desk = Desk().serving(1, 2)
-    desk.distribution.change(1, 50, put(7, b="2"))
-    assert desk.distribution.change(2, 51, put(7, c="3")) == [OutgoingMessage(2, ChangeUsersReply(False), 51)]
-    assert desk.stored == [8]
-
-
 def test_a_dead_worker_is_not_waited_for() -> None:
     desk = Desk().serving(1, 2)
-    desk.distribution.change(1, 50, put(7, b="2"))
+    desk.change(1, 50)
     desk.distribution.on_worker_ack(1, 8)
     assert desk.distribution.on_worker_exit(2) == [OutgoingMessage(1, ChangeUsersReply(True), 50)]
 
 
 def test_who_asked_and_died_is_not_answered() -> None:
     desk = Desk().serving(1, 2)
-    desk.distribution.change(1, 50, put(7, b="2"))
+    desk.change(1, 50)
     desk.distribution.on_worker_ack(2, 8)
     assert desk.distribution.on_worker_exit(1) == []
 
 
 def test_nobody_is_welcome_before_the_configuration_is_brought_in() -> None:
-    desk = Desk(settled=False)
-    news = desk.distribution.on_worker_start(1)[0].message
-    assert isinstance(news, UsersUpdate) and news.unsettled
+    desk = Desk()
+    desk.distribution.is_settled = False
+    desk.distribution.on_worker_start(1)
     assert desk.distribution.on_worker_ack(1, 7) == []
     desk.distribution.on_worker_start(2)
-    letters = desk.distribution.change(1, 50, ChangeUsers(7, settles=True))
-    assert desk.stored == []
+    desk.distribution.is_settled = True
+    letters = desk.distribution.acknowledge_when_enforced(1, 50)
     assert letters == [OutgoingMessage(1, ChangeUsersReply(True), 50), OutgoingMessage(1, None)]
     assert desk.distribution.on_worker_ack(2, 7) == [OutgoingMessage(2, None)]
 

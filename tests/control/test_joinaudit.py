@@ -34,7 +34,7 @@ class Member:
         ports = SimpleNamespace(peers_host="127.0.0.1", peers=[0])
         boot: Any = SimpleNamespace(data_dir=str(path), config=Config(), families=(), ports=ports)
         this: Any = self
-        self.server = JoinServer(boot, this, self.certify, lambda: None)
+        self.server = JoinServer(boot, this, self.certify, lambda: (None, 0), lambda: None)
 
     async def certify(self, *_: object) -> tuple[bytes, dict[bytes, bytes]]:
         if self.hangs:

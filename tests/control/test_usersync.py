@@ -20,6 +20,7 @@ def started(monkeypatch, catalog=None):
     monkeypatch.setattr(usersync, "NativeRingSet", lambda *_: rings)
     memory.shared.info.return_value.state = shm.READY
     catalog.users.return_value = {}, 0
+    catalog.user_state.return_value = None
     catalog.documents.return_value = {}
     return usersync.UserSync(MagicMock(workers=2, cluster=None, cluster_id="c" * 32), memory, catalog), rings
 

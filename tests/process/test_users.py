@@ -215,7 +215,7 @@ def test_protected_mode_keeps_others_out_until_there_is_a_password(tmp_path: Pat
 # ---- users of the configuration ----
 
 
-def test_a_password_file_closes_the_node_at_every_start(tmp_path: Path) -> None:
+def test_a_password_file_closes_the_node_and_acts_when_it_changes(tmp_path: Path) -> None:
     password = tmp_path / "password"
     password.write_text("first\n")
     with Node(tmp_path, workers=2) as one:
@@ -231,13 +231,22 @@ def test_a_password_file_closes_the_node_at_every_start(tmp_path: Path) -> None:
                 assert refusal(login(port, "default", "nothing")) == "WRONGPASS"
                 assert login(port, "default", word) == b"OK"
             one.stop()
+        one.start()
+        with Connection(one.port) as admin:
+            assert admin.call("AUTH", "second") == b"OK"
+            assert admin.call("ACL", "SETUSER", "default", "resetpass", ">third") == b"OK"
+        one.stop()
+        one.start()
+        assert refusal(login(one.port, "default", "second")) == "WRONGPASS"
+        wait_for(lambda: "the password in password_file is not that of the user default" in one.log(), "the warning")
+        one.stop()
         password.unlink()
         one.start(wait=False)
         assert one.wait(30) == 78
         assert "cannot be read" in one.log()
 
 
-def test_a_users_file_is_for_the_first_start(tmp_path: Path) -> None:
+def test_a_users_file_acts_when_it_changes(tmp_path: Path) -> None:
     file = tmp_path / "users.acl"
     file.write_text(
         "# users\nuser default off\nuser admin on >root ~* &* +@all\nuser app on >x ~app:* +@read (+set ~s*)\n"
@@ -254,6 +263,13 @@ def test_a_users_file_is_for_the_first_start(tmp_path: Path) -> None:
         with Connection(one.port) as admin:
             assert admin.call("AUTH", "admin", "root") == b"OK"
             assert admin.call("ACL", "USERS") == [b"admin", b"default"]
+        one.stop()
+        file.write_text(file.read_text().replace("user admin", "user owner"))
+        one.start()
+        assert refusal(login(one.port, "admin", "root")) == "WRONGPASS"
+        assert refusal(login(one.port, "app", "x")) == "WRONGPASS"
+        assert login(one.port, "owner", "root") == b"OK"
+        assert 'msg="a user was deleted" user=admin origin=file' in one.log()
 
 
 def test_a_users_file_with_an_error_ends_the_start(tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ Does I/O: futures of the event loop.
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -16,14 +17,14 @@ from nodedb_node import log
 from nodedb_node.acl import messages
 from nodedb_node.clocks.system import wall_ms
 from nodedb_node.config import ClientsSection
-from nodedb_node.errors import Kind, NodeError, StartError
+from nodedb_node.errors import ExitCode, Kind, NodeError, StartError
 from nodedb_node.membership import documents
 from nodedb_node.native.access import AccessEngine, CompiledUser, ControlMessage
 from workers.acl import initial
 from workers.acl.compile import compile_user
 from workers.acl.limiter import Bucket
 from workers.acl.logins import Logins, TooManyFailures
-from workers.acl.passwords import HashQueueFull, PasswordVerifier, is_argon2
+from workers.acl.passwords import Argon2Hasher, HashQueueFull, PasswordVerifier, is_argon2
 from workers.acl.user import DEFAULT, User, decode, default_user, encode
 from workers.tasks import Tasks
 
@@ -60,6 +61,7 @@ class AccessControl:
         engine: AccessEngine,
         metrics: Any,
         clients: ClientsSection,
+        cluster_id: str,
         first: bool,
         loop: asyncio.AbstractEventLoop,
         now_us: Callable[[], int],
@@ -71,13 +73,14 @@ class AccessControl:
         """elsewhere: handles control's messages that are not about users; type 0 means that control has restarted."""
         self._engine, self._metrics, self._clients, self._loop = engine, metrics, clients, loop
         self._first, self._now_us, self._flush, self._serve, self._give_up = first, now_us, flush, serve, give_up
-        self._elsewhere = elsewhere
+        self._elsewhere, self._cluster_id = elsewhere, cluster_id
         self._passwords = PasswordVerifier(loop)
         self._logins = Logins(self._passwords, clients.auth_failures_max, now_us)
         self._notes = Bucket(NOTES_PER_SECOND, SECOND_US, now_us())
         self._lines = Bucket(LINES_PER_SECOND, SECOND_US, now_us())
         self._known: dict[bytes, LoadedUser] = {}
         self._version = -1
+        self.had_named_users = False  # there has been a user other than `default`
         self._welcome = False
         self._slow = False  # some user's password is slow to compare
         self._asked: dict[int, asyncio.Future[bytes | None]] = {}
@@ -135,10 +138,10 @@ class AccessControl:
             for callback in self.on_deleted:
                 callback(name)
         self._slow = any(is_argon2(secret) for known in self._known.values() for secret in known.user.passwords)
-        self._version = news.version
+        self._version, self.had_named_users = news.version, news.had_named_users
         self._engine.send(messages.ACK, 0, messages.encode(messages.UsersAck(news.version)))
-        if news.unsettled and self._first:
-            self._tasks.start(self._apply_configured_users())
+        if news.wants_files is not None and self._first:
+            self._tasks.start(self._send_configured_users(news.wants_files))
 
     def _install_user(self, user: User) -> None:
         before, fresh = self._known.get(user.name), LoadedUser(user, CompiledUser(compile_user(user)))
@@ -150,27 +153,41 @@ class AccessControl:
             for callback in self.on_changed if before.user.selectors != user.selectors else ():
                 callback(before.user, user)
 
-    async def _apply_configured_users(self) -> None:
-        """Adds the users from the configuration, once per start of control."""
-        for _ in range(TRIES_MAX):
-            users = {name: known.user for name, known in self._known.items()}
-            version = self._version
-            work = partial(initial.configured_user_changes, self._clients, users, version, self._passwords.hasher())
-            try:
-                changed = await self._passwords.run_in_thread(work)
-            except StartError as error:
-                if not self._welcome:
-                    self._give_up(error)
-                    return
-                log.error("the configured users cannot be read; keeping the current ones", reason=error)
-                changed = []
-            puts = [(user.name, encode(user)) for user in changed]
-            answer = await self._call_control_process(
-                messages.CHANGE, messages.ChangeUsers(version, puts, [], settles=True)
-            )
-            if answer is None or msgspec.msgpack.decode(answer, type=messages.ChangeUsersReply).done:
-                return  # no reply means that control has died, and its successor will ask again
-        log.error("the configured users were not applied, because of concurrent changes")
+    async def _send_configured_users(self, known_digest: bytes) -> None:
+        """Sends control what the configuration's files say, once per start of control."""
+
+        def hasher_for(name: bytes) -> Argon2Hasher:
+            return Argon2Hasher(b"%s %s" % (self._cluster_id.encode(), name))
+
+        try:
+            read = partial(initial.read_configured_users, self._clients, known_digest, hasher_for)
+            configured = await self._passwords.run_in_thread(read)
+        except StartError as error:
+            if not self._welcome:
+                self._give_up(error)
+                return
+            log.error("the configured users cannot be read; keeping the current ones", reason=error)
+            configured = messages.ConfiguredUsers({}, known_digest, keeps_users_file=True)
+        answer = await self._call_control_process(messages.FILES, configured)
+        if answer is None:
+            return  # control is slow, or its successor will ask again
+        if refused := msgspec.msgpack.decode(answer, type=messages.ChangeUsersReply).refused:
+            self._give_up(StartError(ExitCode.IO, refused))
+        elif configured.has_password_file:
+            await self._warn_if_password_is_outdated(decode(configured.entries[messages.PASSWORDS + DEFAULT].record))
+
+    async def _warn_if_password_is_outdated(self, configured: User) -> None:
+        stored, hasher = self._known[DEFAULT].user.passwords, self._passwords.hasher()
+
+        def is_accepted() -> bool:
+            with suppress(StartError):
+                password = initial.read_password(self._clients)
+                return any(hasher.matches(password, secret) for secret in stored)
+            return False
+
+        if configured.passwords[0] not in stored and not await self._passwords.run_in_thread(is_accepted):
+            advice = "to regain access, write a new password into the file and restart"
+            log.warning("the password in password_file is not that of the user default", advice=advice)
 
     # ---- asking control ----
 
@@ -217,8 +234,6 @@ class AccessControl:
                 raise NodeError(
                     Kind.OVERLOAD, retry_ms=100, what="too many passwords are waiting to be hashed"
                 ) from None
-            if not puts and not drops:
-                return
             change = messages.ChangeUsers(version, [(user.name, encode(user)) for user in puts], drops)
             answer = await self._call_control_process(messages.CHANGE, change)
             if answer is None:

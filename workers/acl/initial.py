@@ -1,65 +1,93 @@
-"""Creates the users that the configuration defines, from [clients] users_file and password_file.
+"""Reads the users that the configuration defines, from [clients] users_file and password_file.
 
-Invariant: a file counts only while no user was ever stored, the password at every start, so that a node whose operator
-sets one is closed from then on. A file that cannot be used ends the start with its line number. Does I/O: reads both.
+Invariant: equal entries have equal digests on all nodes of a cluster, and no digest makes a password cheaper to guess
+than its stored hash does. Control decides what the entries change (nodedb_node/acl/files.py). A file that cannot be
+used ends the start with its line number. Does I/O: reads both.
 """
 
+import hashlib
+import os
+from collections.abc import Callable
+
+import msgspec
+
+from nodedb_node import log
+from nodedb_node.acl.messages import PASSWORDS, RULES, ConfiguredUsers, FileEntry
 from nodedb_node.config import ClientsSection
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.spelling import as_utf8
 from workers.acl import rules
-from workers.acl.user import DEFAULT, User, default_user
+from workers.acl.user import DEFAULT, User, default_user, encode
 
 FILE_BYTES_MAX = 16 << 20
 
-
-def configured_user_changes(
-    clients: ClientsSection, users: dict[bytes, User], version: int, hasher: rules.Hasher
-) -> list[User]:
-    """Returns the users that must be stored to match the configuration. It is slow if it must hash a password."""
-    changed: dict[bytes, User] = {}
-    if clients.users_file and version == 0:
-        changed.update(parse_users_file(_read_text_file(clients.users_file), clients.users_file, hasher))
-    if clients.password_file:
-        before = changed.get(DEFAULT) or users.get(DEFAULT) or default_user()
-        after = user_with_password(
-            before, _read_first_line(_read_text_file(clients.password_file), clients.password_file), hasher
-        )
-        if after != users.get(DEFAULT):
-            changed[DEFAULT] = after
-    return list(changed.values())
+# Returns a hasher whose salt depends only on the cluster and on the argument.
+SaltedHasher = Callable[[bytes], rules.Hasher]
 
 
-def user_with_password(user: User, password: bytes, hasher: rules.Hasher) -> User:
-    """Returns the user with this as the only password. If that is already so, the same object is returned."""
-    if not user.nopass and len(user.passwords) == 1 and hasher.matches(password, user.passwords[0]):
-        return user
-    return rules.apply_rules(user, [b"resetpass", b">" + password], hasher)
+def read_configured_users(clients: ClientsSection, known_digest: bytes, hasher_for: SaltedHasher) -> ConfiguredUsers:
+    """Returns the files' entries. It is slow, because it hashes passwords, so it skips the users of a users_file that
+    still has `known_digest`. Raises StartError."""
+    password = read_password(clients)
+    entries, digest, is_known = {}, b"", False
+    if clients.users_file and known_digest and not os.path.exists(clients.users_file):
+        log.warning("users_file is missing, and its users stay as they are", file=clients.users_file)
+        digest, is_known = known_digest, True
+    elif clients.users_file:
+        text = _read_text_file(clients.users_file)
+        digest = _digest(hasher_for(b"users file").hash(text), bool(password))
+        is_known = digest == known_digest
+        if not is_known:
+            entries = _parse_users_file(text, clients.users_file, hasher_for)
+    if password:
+        user = rules.apply_rules(default_user(), [b">" + password], hasher_for(DEFAULT))
+        entries[PASSWORDS + DEFAULT] = _passwords_entry(user)
+    return ConfiguredUsers(entries, digest, keeps_users_file=is_known, has_password_file=bool(password))
 
 
-def parse_users_file(text: bytes, file: str, hasher: rules.Hasher) -> dict[bytes, User]:
+def read_password(clients: ClientsSection) -> bytes:
+    """Returns the password in password_file, or b"" if there is no such setting. Raises StartError."""
+    path = clients.password_file
+    return _read_first_line(_read_text_file(path), path) if path else b""
+
+
+def _digest(*parts: object) -> bytes:
+    return hashlib.blake2b(msgspec.msgpack.encode(parts), digest_size=16).digest()
+
+
+def _passwords_entry(user: User) -> FileEntry:
+    return FileEntry(_digest(user.nopass, sorted(user.passwords)), encode(user))
+
+
+def _parse_users_file(text: bytes, file: str, hasher_for: SaltedHasher) -> dict[bytes, FileEntry]:
     """Parses lines of the form `user NAME RULE…`, skipping empty lines and comments. Raises StartError."""
-    found: dict[bytes, User] = {}
+    entries: dict[bytes, FileEntry] = {}
     for number, line in enumerate(text.splitlines(), 1):
         words = line.split()
         if not words or words[0].startswith(b"#"):
             continue
         if words[0] != b"user" or len(words) < 2:
             raise _users_file_error(file, number, "expected: user NAME RULE…")
-        if words[1] in found:
+        name, words = words[1], words[2:]
+        if RULES + name in entries:
             raise _users_file_error(
                 file, number, "Duplicate user found. A user can only be defined once in config files"
             )
-        start = default_user() if words[1] == DEFAULT else User(words[1])
+        start = default_user() if name == DEFAULT else User(name)
         try:
-            found[words[1]] = rules.apply_rules(start, rules.join_selector_words(words[2:]), hasher)
+            user = rules.apply_rules(start, rules.join_selector_words(words), hasher_for(name))
         except rules.BadRule as error:
             raise _users_file_error(file, number, f"{error.rule.decode('latin-1')}: {error.why}") from error
         except rules.UnmatchedParenthesis as error:
             raise _users_file_error(
                 file, number, f"Unmatched parenthesis in acl selector starting at '{error}'."
             ) from error
-    return found
+        # The words are digested, because a record also depends on the commands that a version has.
+        others = [word for word in words if not rules.is_password_rule(word)]
+        entries[RULES + name] = FileEntry(_digest(others), encode(user))
+        if name != DEFAULT or len(others) < len(words) or not user.nopass:  # silence does not open `default`
+            entries[PASSWORDS + name] = _passwords_entry(user)
+    return entries
 
 
 def _users_file_error(file: str, line: int, why: str) -> StartError:

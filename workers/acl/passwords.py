@@ -38,13 +38,17 @@ def is_argon2(stored: str) -> bool:
 
 
 class Argon2Hasher:
-    """Implements rules.Hasher with argon2id. It is slow, so it runs in the password thread."""
+    """Implements rules.Hasher with argon2id. It is slow, so it runs in the password thread. Each hash has a random
+    salt, unless `salt_context` is given: then one password always has the same hash."""
+
+    def __init__(self, salt_context: bytes = b"") -> None:
+        self._salt = hashlib.blake2b(salt_context, digest_size=SALT_BYTES).digest() if salt_context else b""
 
     def hash(self, password: bytes) -> str:
         # Imported where it is needed first: most starts of a node hash nothing.
         from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
-        salt = os.urandom(SALT_BYTES)
+        salt = self._salt or os.urandom(SALT_BYTES)
         kdf = Argon2id(salt=salt, length=HASH_BYTES, iterations=PASSES, lanes=LANES, memory_cost=MEMORY_KIB)
         return kdf.derive_phc_encoded(password)
 

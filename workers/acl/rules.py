@@ -79,6 +79,11 @@ def needs_hashing(words: list[bytes]) -> bool:
     return any(word[:1] in (b">", b"<") for word in words)
 
 
+def is_password_rule(word: bytes) -> bool:
+    """Whether the rule affects nothing but a user's passwords."""
+    return word[:1] in _PASSWORD or word.lower() in (b"nopass", b"resetpass")
+
+
 def apply_rules(user: User, words: list[bytes], hasher: Hasher) -> User:
     """The user with the rules applied in order."""
     for word in words:

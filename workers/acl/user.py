@@ -7,11 +7,12 @@ fresh user, make the same user again. Pure.
 import msgspec
 from msgspec import Struct, structs
 
+from nodedb_node.acl import messages
 from nodedb_node.native.kernels import glob_matches
 from workers.acl import commandset
 
 READ, WRITE = 1, 2
-DEFAULT = b"default"
+DEFAULT = messages.DEFAULT
 ALL = "+@all"
 NONE = "-@all"
 

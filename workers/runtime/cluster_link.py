@@ -68,6 +68,7 @@ class ClusterLink:
     lane: ProcessTransport | None = field(default=None, init=False)
     members: MemberLanes | None = field(default=None, init=False)
     reconciler: PlacementReconciler | None = field(default=None, init=False)
+    _is_ticking: bool = field(default=False, init=False)
     _clock_differs: bool = field(default=False, init=False)  # the state that was last logged
     _tasks: Tasks = field(default_factory=Tasks, init=False)
 
@@ -104,8 +105,10 @@ class ClusterLink:
         elif self.lane is not None:
             self._build_cluster_components(cluster, self.lane)
 
-    def schedule_tick(self) -> None:
-        self.loop.call_later(TICK_S, self._tick)
+    def start_ticking(self) -> None:
+        if not self._is_ticking:
+            self._is_ticking = True
+            self.loop.call_later(TICK_S, self._tick)
 
     def log_clock_offset(self) -> None:
         """Logs when this machine's clock starts or stops to differ from the other nodes'. Only worker 0 does."""
@@ -150,7 +153,7 @@ class ClusterLink:
         self.lane.tick()
         self.engine.set_distance(int(WRITE_ROUND_TRIPS * self.lane.longest_distance_s() * 1000))
         self.sessions.rules.deliver_pending()  # this worker may have become the leader of more groups
-        self.schedule_tick()
+        self.loop.call_later(TICK_S, self._tick)
 
     def _build_cluster_components(self, cluster: Cluster, lane: ProcessTransport) -> None:
         """Builds the components that a worker needs when its groups have members on other nodes."""

@@ -55,6 +55,7 @@ class ControlMessageHandler:
             case documents.FETCH:
                 assert self.documents is not None, "only worker 0 has them"
                 self.link.open()
+                self.link.start_ticking()  # which retries the lane: a new node has no trust file yet
                 self._tasks.start(self.documents.send_leader_documents())
             case documents.CHECK:
                 self._tasks.start(self._handle_check_request(mail))

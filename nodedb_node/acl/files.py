@@ -1,0 +1,151 @@
+"""Decides what the configuration's files do to the users. Pure.
+
+A file consists of entries: a user's rules, and a user's passwords. Each is known by a digest.
+
+Invariant: an entry acts only when it differs from what this node read at its previous start, and only once in a
+cluster, however many nodes have the file. An edit is an operation on one entry, so it can wait for a majority and be
+applied to newer users, and applying it again changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec import Raw, Struct
+from msgspec.structs import replace
+
+from nodedb_node.acl.messages import DEFAULT, PASSWORDS, RULES, ConfiguredUsers
+
+ABSENT: Final = b""  # the digest of an entry that the files do not have
+VERSIONS_MAX = 32  # remembered for each entry
+NOPASS_FIELD, PASSWORDS_FIELD = 2, 4  # their positions in a record (workers/acl/user.py)
+
+
+class UserHistory(Struct, frozen=True, array_like=True):
+    """What a cluster remembers beside its users."""
+
+    taken: dict[bytes, dict[bytes, int]] = {}  # by entry, the digests that it took from files, numbered in that order
+    had_named_users: bool = False  # there has been a user other than `default`
+
+    def last_number(self, key: bytes) -> int:
+        return max(self.taken.get(key, {}).values(), default=0)
+
+    def merged_with(self, other: UserHistory) -> UserHistory:
+        """Returns all that either history knows."""
+        taken = dict(self.taken)
+        for key, theirs in other.taken.items():
+            ours = taken.get(key, {})
+            if ours != theirs:
+                numbered = ((max(ours.get(digest, 0), theirs.get(digest, 0)), digest) for digest in ours | theirs)
+                taken[key] = {digest: number for number, digest in sorted(numbered)[-VERSIONS_MAX:]}
+        return UserHistory(taken, self.had_named_users or other.had_named_users)
+
+    def with_names(self, names: Iterable[bytes]) -> UserHistory:
+        return replace(self, had_named_users=self.had_named_users or any(name != DEFAULT for name in names))
+
+
+class FileEdit(Struct, frozen=True, array_like=True):
+    """A change of one entry in this node's files."""
+
+    key: bytes
+    digest: bytes
+    record: bytes  # the user as the files describe it
+    replaces: tuple[bytes, ...]  # the digests that this node had before
+    known_number: int  # if the history has the digest with a higher number, another node was first
+
+
+class LocalUserState(Struct, frozen=True):
+    """What a node's catalog stores beside its users."""
+
+    history: UserHistory = UserHistory()  # a copy of the cluster's
+    seen: dict[bytes, bytes] = {}  # each entry's digest at the previous start
+    seen_at: dict[bytes, int] = {}  # each entry's last number in the history when it last changed here
+    users_file_digest: bytes = ABSENT
+    pending: tuple[FileEdit, ...] = ()  # in effect here, but not yet committed by the cluster
+    is_joining: bool = False  # the node has joined, and has not read its files yet
+    awaits_users: bool = False  # the member that admitted it was too old to send the users
+    adopts_users_file: bool = False  # the users come from an older version or an archive, which record no files
+
+
+class EditedUsers(NamedTuple):
+    users: dict[bytes, bytes]
+    history: UserHistory
+    applied: tuple[FileEdit, ...]
+
+
+def note_files(state: LocalUserState, files: ConfiguredUsers, is_open: bool) -> LocalUserState:
+    """Returns the state with a pending edit for each entry that has changed. is_open: `default` has no password."""
+    current = {key: entry.digest for key, entry in files.entries.items()}
+    if files.keeps_users_file:
+        current = state.seen | current
+    pending, seen_at = {edit.key: edit for edit in state.pending}, dict(state.seen_at)
+    for key in state.seen | current:
+        before, digest = state.seen.get(key, ABSENT), current.get(key, ABSENT)
+        if digest == before:
+            continue
+        seen_at[key] = state.history.last_number(key)
+        if _may_act(state, files, key, is_open):
+            replaces = (*(pending[key].replaces if key in pending else ()), before)
+            record, number = (files.entries[key].record, state.seen_at.get(key, 0)) if digest else (b"", seen_at[key])
+            pending[key] = FileEdit(key, digest, record, replaces, number)
+    # Rules go first, because they create the user.
+    edits = tuple(sorted(pending.values(), key=lambda edit: not edit.key.startswith(RULES)))
+    return LocalUserState(state.history, current, seen_at, files.users_file_digest, edits)
+
+
+def _may_act(state: LocalUserState, files: ConfiguredUsers, key: bytes, is_open: bool) -> bool:
+    """Files that a node has never read are no order to change existing users, except to set a missing password."""
+    is_password_file = files.has_password_file and key == PASSWORDS + DEFAULT
+    if state.is_joining:
+        return is_password_file and is_open and key not in state.history.taken
+    return is_password_file or not state.adopts_users_file
+
+
+def apply_edits(users: Mapping[bytes, bytes], history: UserHistory, edits: Iterable[FileEdit]) -> EditedUsers:
+    """Applies the edits that the cluster has not taken yet."""
+    edited, taken = dict(users), {}
+    applied = tuple(edit for edit in edits if _is_due(edit, history.taken.get(edit.key, {})))
+    for edit in applied:
+        _apply_edit(edited, edit)
+        taken[edit.key] = {edit.digest: history.last_number(edit.key) + 1}
+    return EditedUsers(edited, history.merged_with(UserHistory(taken)).with_names(edited), applied)
+
+
+def _is_due(edit: FileEdit, taken: Mapping[bytes, int]) -> bool:
+    if edit.digest not in taken:
+        return True
+    last = max(taken, key=lambda digest: (taken[digest], digest))
+    if edit.digest == last or taken[edit.digest] > edit.known_number:
+        return False
+    # The entry has had this form before. Either the operator goes back to it, or this node's file is behind.
+    return last in edit.replaces or edit.digest == ABSENT
+
+
+def _apply_edit(users: dict[bytes, bytes], edit: FileEdit) -> None:
+    kind, name = edit.key[:1], edit.key[1:]
+    if edit.digest == ABSENT:
+        if kind == RULES and name != DEFAULT:
+            users.pop(name, None)
+    elif name in users:
+        rules, passwords = (edit.record, users[name]) if kind == RULES else (users[name], edit.record)
+        users[name] = _with_passwords_of(rules, passwords)
+    elif kind == RULES or name == DEFAULT:  # a new password does not bring a deleted user back
+        users[name] = edit.record
+
+
+def has_no_password(record: bytes | None) -> bool:
+    """Whether the user needs no password. None stands for a `default` that was never changed."""
+    return record is None or msgspec.msgpack.decode(_split_record(record)[1][NOPASS_FIELD], type=bool)
+
+
+def _split_record(record: bytes) -> tuple[int, list[Raw]]:
+    return msgspec.msgpack.decode(record, type=tuple[int, list[Raw]])
+
+
+def _with_passwords_of(record: bytes, other: bytes) -> bytes:
+    (form, fields), (_, other_fields) = _split_record(record), _split_record(other)
+    for position in (NOPASS_FIELD, PASSWORDS_FIELD):
+        fields[position] = other_fields[position]
+    return msgspec.msgpack.encode((form, fields))
