@@ -44,7 +44,7 @@ def again(work: Callable[[], Any]) -> Any:
 
 def connected(node: Node, **options: Any) -> psycopg.Connection[Any]:
     """A name that nobody has is that of `default`, while it needs no password."""
-    given = {"host": "127.0.0.1", "port": node.settings["sql.port"], "user": "somebody", "dbname": "any"} | options
+    given = {"host": "127.0.0.1", "port": node.settings["sql.port"], "user": "default", "dbname": "any"} | options
     return again(lambda: psycopg.connect(autocommit=True, **given))
 
 
@@ -112,6 +112,13 @@ def test_users_see_the_tables_that_they_may_read(node: Node) -> None:
         admin.execute_command("ACL", "SETUSER", "ann", "-sql")
         assert refused(client, "SELECT * FROM seen") == "42501"
         assert refused(client, "SELECT 1") == "42501"
+
+
+def test_a_deleted_user_does_not_become_default(node: Node) -> None:
+    node.client().execute_command("ACL SETUSER gone on >secret")
+    node.client().acl_deluser("gone")
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        psycopg.connect(host="127.0.0.1", port=node.settings["sql.port"], user="gone", password="secret")
 
 
 def test_a_user_who_loses_a_table_loses_its_cursors_and_uncommitted_writes(node: Node) -> None:

@@ -230,7 +230,7 @@ def test_advisory_locks(node, client, other):
     assert state(client, "SELECT pg_advisory_lock(1) WHERE false") == "0A000"
 
     async def lock_and_leave():
-        session = await asyncpg.connect(host="127.0.0.1", port=node.settings["sql.port"], user="somebody")
+        session = await asyncpg.connect(host="127.0.0.1", port=node.settings["sql.port"], user="default")
         assert dict(await session.fetchrow("SELECT pg_try_advisory_lock($1)", 7)) == {"pg_try_advisory_lock": True}
         await session.close()
 

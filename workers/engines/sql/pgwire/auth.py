@@ -18,15 +18,15 @@ HINT = "PostgreSQL clients send the operating system's user name unless you give
 
 
 async def authenticate(access: AccessControl, protected: bool, client: Authenticate) -> str:
-    """Authenticates a client, and returns its user name, or an empty one if a password is needed. While `default` has
-    no password, an unknown user logs in as `default`, because clients always send a name."""
+    """Authenticates a client, and returns its user name, or an empty one if a password is needed. Clients always send a
+    name, so any name means `default` while that has no password and there has never been another user."""
     default = access.find_user(DEFAULT)
     everybody = default is not None and default.user.enabled and default.user.nopass
     if everybody and protected and not client.local:
         raise SqlError("28000", PROTECTED, "set a password: ACL SETUSER default resetpass >PASSWORD")
     name = client.user.encode()
     known = access.find_user(name)
-    if known is None and everybody:
+    if known is None and everybody and not access.had_named_users:
         return DEFAULT.decode()
     if known is not None and known.user.enabled and known.user.nopass:
         return client.user
