@@ -33,6 +33,7 @@ from nodedb_node.admin.token import AdminToken
 from nodedb_node.clocks.system import now_us, wall_s
 from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.control.leaders import LeaderRoutePublisher
+from nodedb_node.control.lostmember import LostMemberGuard
 from nodedb_node.control.membership import MembershipManager, initial_addresses
 from nodedb_node.control.memory import SharedProcessTable
 from nodedb_node.control.mirroring import MirrorProcessManager
@@ -56,6 +57,7 @@ from nodedb_node.membership.cluster import Cluster, DesiredNodeState, Node
 from nodedb_node.membership.documents import LeadGroupsRequest
 from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.membership.rules import Refused
+from nodedb_node.membership.swim.datagrams import PREFIX as SWIM_PREFIX
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.metadata.securitycatalog import encode_state
 from nodedb_node.multiraft.messages import StallReason
@@ -166,6 +168,12 @@ class ControlProcess:
 
     async def _start_peer_transport(self) -> None:
         self._lane = ProcessTransport(self._boot, asyncio.get_running_loop(), self._memory.own_metrics())
+        guard = LostMemberGuard(self._boot, self._is_empty)  # the failure detector replaces it once there are peers
+        self._lane.on_open = lambda endpoint: endpoint.listen(SWIM_PREFIX, guard.on_probe)
+
+    def _is_empty(self) -> bool:
+        blocks = (self._memory.shared.metrics(Process(worker + 1)) for worker in range(self._boot.workers))
+        return self._workers_are_ready() and not any(block.store_rows for block in blocks)
 
     async def _start_membership(self) -> None:
         self._places = initial_addresses(self._boot)

@@ -34,6 +34,7 @@ FORMAT_WITHOUT_FAMILIES = 1
 COPIES = "documents"  # the directory of workers/shard/document_copies.py
 REMOVED = "removed"  # this file exists once the node knows that its cluster has removed it
 OUTDATED = "outdated"  # this file exists once the node knows that it has run with later files than these
+DISPLACING = "displacing"  # this file exists once a new node knows that it has the address of a cluster's member
 CLUSTER_BYTES_MAX = 1 << 20
 LOCK_BYTES = 512
 GROUPS_MIN = 8
@@ -335,6 +336,10 @@ def mark_node_outdated(path: str) -> None:
     sync_dir(path)
 
 
+def mark_node_displacing(path: str) -> None:
+    replace_file(path, DISPLACING, b"This node began empty at the address of a cluster's member, and does not start.")
+
+
 def reason_not_to_rejoin(path: str) -> str:
     """Returns why this directory must not return to its cluster and what to do instead, or ""."""
     advice = "empty that directory, and let the host join as a new node"
@@ -345,6 +350,12 @@ def reason_not_to_rejoin(path: str) -> str:
             f"{path} is an earlier copy of a member's directory, such as a snapshot, and may have forgotten votes and "
             f"writes: remove the member with nodedb-node node remove, {advice}; to go on from this copy instead, run "
             "nodedb-node clone or recover"
+        )
+    if os.path.exists(os.path.join(path, DISPLACING)):
+        return (
+            f"{path} began empty, but a cluster expects one of its members at this address: mount that member's "
+            f"volume; if its data is lost, run nodedb-node node remove on another member, {advice}; to run a separate "
+            f"node instead, delete {os.path.join(path, DISPLACING)} and choose another --peer-port"
         )
     return ""
 

@@ -70,6 +70,7 @@ class ProcessTransport:
         self.later: dict[
             int, Callable[[ReceivedMessage, Callable[[bytes], None]], None]
         ] = {}  # handlers that reply later
+        self.on_open: Callable[[Endpoint], None] = lambda endpoint: None  # precedes `share`, and needs no peers
         self.share: Callable[[Endpoint], None] | None = None  # gets the endpoint before its first arrival
         self.transfers: Callable[[], Mapping[tuple[NodeId, Process], int]] = dict  # outgoing snapshots, by lane
         self._transfers: Mapping[tuple[NodeId, Process], int] = {}  # the outgoing snapshots that the status shows
@@ -212,6 +213,7 @@ class ProcessTransport:
         self.endpoint = Endpoint(self._loop, udp, self.credentials, local, services)
         services.transport = self.endpoint.hub
         self._services = services
+        self.on_open(self.endpoint)
         if self._members is not None:
             self._connect(self._members, self.endpoint)
         carrier, insecure = self.endpoint.carrier.name, self.credentials.insecure

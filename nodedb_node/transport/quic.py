@@ -158,8 +158,10 @@ class Endpoint:
         self.tunnels = Tunnels(self._loop, self.udp, self.paths)
 
     def listen(self, prefix: bytes, on_datagram: Callable[[bytes, Address], None]) -> None:
-        """Shares the socket with another protocol, which gets all datagrams with this prefix, unauthenticated."""
-        self.udp.divert_datagrams_with_prefix(prefix)
+        """Shares the socket with another protocol, which gets all datagrams with this prefix, unauthenticated. A
+        later call, with the same prefix, replaces the receiver."""
+        if self._on_datagram is None:
+            self.udp.divert_datagrams_with_prefix(prefix)
         self._on_datagram = on_datagram
 
     def send_datagram(self, address: Address, datagram: bytes) -> None:

@@ -12,6 +12,7 @@ from redis.retry import Retry
 
 from nodedb_node.admin.status import StatusDocument
 from nodedb_node.host.datadir import is_removed, read_member_list, read_node_identity
+from tests.process.cluster import three_nodes
 from tests.process.node import BUSY_MACHINE, wait_for
 from tools.support.cluster import Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
@@ -153,3 +154,17 @@ def test_one_node_is_enough_to_go_on_from_a_backup_or_after_the_loss_of_the_othe
     finally:
         cluster.nodes = 5
         down(cluster)
+
+
+def test_a_member_without_its_volume_stops_and_returns_with_it(tmp_path: Path) -> None:
+    with three_nodes(tmp_path) as cluster:
+        cluster.signal(3, signal.SIGTERM)
+        volume = cluster.data_dir(3).rename(tmp_path / "volume")
+        for _ in range(2):  # the second start is refused at once
+            cluster.spawn(3)
+            wait_for(lambda: "mount that member's volume" in cluster.log_of(3) and not cluster.pid(3), "it to end", 90)
+        assert "worker serves" not in cluster.log_of(3)
+        shutil.rmtree(cluster.data_dir(3))
+        volume.rename(cluster.data_dir(3))
+        cluster.spawn(3)
+        wait_for(lambda: not cluster.missing(), "the member to be back", 90)
