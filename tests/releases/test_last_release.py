@@ -15,10 +15,14 @@ from types import SimpleNamespace
 
 import pytest
 import redis
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.membership import levels
+from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.native.store import supports_large_pages
+from nodedb_node.transport.credentials.authority import SigningKey
 from tests.old_data import unpack
 from tests.process import test_old_cluster
 from tests.process.accounts import balance, some_more, transfers
@@ -29,6 +33,7 @@ from tests.process.recorder import Recorder, shared_targets
 from tests.seeds import run_seed
 from tools.bench.scrape import scrape
 from tools.drilling.transfers import Transfers
+from tools.drilling.users import UserClients
 from tools.support import trial
 from tools.support.cluster import ROOT, down, run_verb
 from tools.support.damage import store_directories
@@ -199,6 +204,49 @@ def test_a_cluster_is_upgraded_under_load(release, tmp_path):
         recorder.verify(ports[2])
         trial.read_with_every_engine(user_of(cluster, 2))
         assert run_verb("hash", "compare", "--timeout", "60", *first) == EQUAL
+    finally:
+        down(cluster)
+
+
+def test_users_and_revocations_hold_while_versions_are_mixed(release, tmp_path):
+    """Nodes of this version join the release, which sends them no users. Then each version has its turn."""
+    programs, settings = {1: release, 2: ROOT, 3: ROOT}, {"NODEDB_CLIENTS_USERS_FILE": str(tmp_path / "users")}
+    (tmp_path / "users").write_text("user former on nopass\nuser kept on nopass\n")
+    cluster = Mixed(str(tmp_path), 3, 1, free_ports(400) - 100, "mtls", BUSY_MACHINE | settings, str(release), programs)
+    users = UserClients([cluster.port(node) for node in cluster.numbers], False, run_seed())
+
+    def names_at(node):
+        return set(user_of(cluster, node).ask("ACL", "USERS")) - {"default", "staff"}
+
+    def cert(node, *words):
+        return run_verb("cert", *words, "--data-dir", str(cluster.data_dir(node)), checkout=str(programs[node]))
+
+    def revoked_at(node):
+        with Catalog.open(cluster.data_dir(node) / "catalog") as catalog:
+            return {serial for serial, leaf in catalog.security().read().leaves.items() if leaf.revoked_s}
+
+    def issue_and_revoke(node):
+        request = tmp_path / "request"
+        request.write_bytes(x509.load_der_x509_csr(SigningKey.make().request("node")).public_bytes(Encoding.PEM))
+        printed = cert(node, "issue", "--csr", str(request), "--node", f"{len(revoked) + 1:040x}")
+        serial = f"{x509.load_pem_x509_certificate(printed.encode()).serial_number:x}"
+        cert(node, "revoke", serial)
+        revoked.add(serial)
+        wait_for(lambda: all(revoked_at(one) == revoked for one in cluster.numbers), "the revocation", WAIT_S)
+
+    revoked = set()
+    try:
+        cluster.up()
+        log = cluster.log_of(2)
+        assert log.index("user=former origin=peer") < log.index("worker serves")
+        (tmp_path / "users").write_text("user kept on nopass\n")
+        for node, program in ((2, ROOT), (2, release), (1, ROOT), (2, ROOT)):
+            cluster.restart(node, program)
+            users.run_round()
+            users.check_all()
+            issue_and_revoke(node)
+            wait_for(lambda: all(names_at(one) == {"kept"} for one in cluster.numbers), "the file's edit", WAIT_S)
+        assert not users.strange
     finally:
         down(cluster)
 

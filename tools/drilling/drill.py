@@ -54,6 +54,7 @@ Clients that repeat nothing must get no error from a fault of one other node (to
 The clients of `nodedb-bench check` find no lost, doubled or reordered command.
 Pipelined transactions keep their order, and keys that one transaction gives the same lifetime expire together.
 In `mixed`, clients also write rows of one array, which must lose no cells and never show half an assignment.
+Another client changes ACL users, and no node may go back to earlier ones.
 Others cache keys with CLIENT TRACKING (tools/drilling/trackers.py), move sums between the nodes of a graph
 (tools/drilling/graphs.py), and write by SQL on both ports (tools/drilling/sql_writers.py).
 Except in `queues`, the nodes have tiny limits, and key families for some keys (tools/support/tiny.py). Settings in the
@@ -117,6 +118,7 @@ from tools.drilling.searches import SearchClients
 from tools.drilling.sql_writers import SqlWriters
 from tools.drilling.trackers import TrackingClients
 from tools.drilling.transfers import Transfers
+from tools.drilling.users import UserClients
 from tools.support.cluster import (
     SQL_PORT_OFFSET,
     SQL_PORTS,
@@ -589,6 +591,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     writes_graphs = options.fault == "mixed" and not options.no_graphs
     graphs = GraphClients(shared, GRAPH_CLIENTS if writes_graphs else 0, seed)
     metrics = MetricClients([cluster.port(node, 1) for node in cluster.numbers], int(options.fault == "mixed"), seed)
+    users = UserClients([cluster.port(node, 10) for node in cluster.numbers], options.fault == "mixed", seed)
     both_ports = [(cluster.port(node), cluster.port(node, SQL_PORT_OFFSET)) for node in cluster.numbers]
     sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed)
     tags = [hash_tag_in(row.vshards[0]) for row in cluster.overview(1).groups]
@@ -596,7 +599,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     bystanders = Bystanders(dict(zip(cluster.numbers, shared, strict=True)), tags, counters)
     bench_check = BenchCheck(shared[1:] if options.older else shared, seed)  # 0.9.0 can reorder its clients' commands
     engines = searches, queries, arrays, graphs, sql_writers, metrics
-    everyone = clients, bystanders, transfers, readers, trackers, bench_check, *engines
+    everyone = clients, bystanders, transfers, readers, trackers, bench_check, users, *engines
     run = Drill(cluster, seed)
     if options.fault == "routine":
         wait_for(cluster.leaders_are_balanced, lambda: "the leaders do not settle", time.monotonic() + RECOVERY_S)
@@ -624,12 +627,14 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, metrics, clients, bystanders):
         each.start()
     bench_check.start()
+    users.start()
     try:
         waits = run.run(next_fault, clients, bystanders, options.times, should_stop)
     finally:
         clients.stop()
         bystanders.stop()
         bench_check.stop()
+        users.stop()
         transfers.stop()
         searches.stop()
         readers.stop()
@@ -642,6 +647,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     graphs.read_all()
     sql_writers.check_all()
     bench_check.check_all()
+    users.check_all()
     clients.read_all()
     findings, undecided = check_linearizability(clients.histories)
     operations = sum(map(len, clients.histories.values()))
@@ -654,7 +660,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     if arrays.done:
         print(f"{arrays.done} aggregates of arrays were answered")
     answered = searches.done + readers.done + trackers.done + graphs.done + sql_writers.done + metrics.done
-    answered += bystanders.done + bench_check.done
+    answered += bystanders.done + bench_check.done + users.done
     print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted(answered.items())))
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
