@@ -26,6 +26,12 @@ from workers.engines.sql.wire import Dialect, Visible
 from workers.sidecar.link import Refused
 
 
+def with_unordered_indexes(table):
+    """The table as releases before 0.9.0 stored it, whose indexes need no sorted sets."""
+    indexes = [structs.replace(index, buckets=0, directions=[]) for index in table.indexes]
+    return structs.replace(table, indexes=indexes)
+
+
 class SimulatedTime(selectors.SelectSelector):
     now = 1_000.0
 
@@ -218,10 +224,13 @@ class Cluster:
         self.is_stormy = False
         self.lock_reply_delay_s = 0
         self.calls = Counter()
-        draft = SchemaDraft([], orders_indexes=False)
+        draft = SchemaDraft([])
         for text in schema:
             draft.create(owned_ddl.parse(text))
-        self.tables = [structs.replace(table, number=number) for number, table in enumerate(draft.tables, 1)]
+        self.tables = [
+            structs.replace(with_unordered_indexes(table), number=number)
+            for number, table in enumerate(draft.tables, 1)
+        ]
         self.processes = [Process(self, node) for node in range(3)]
         self._term = 1
         self._tasks = []

@@ -10,13 +10,13 @@ from functools import partial
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec import Struct, msgpack, structs
+from msgspec import structs
 
 from nodedb_node.native.kernels import slot_of_key
 from tests.sql.simulated_cluster import simulate
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
-from workers.engines.sql.locks.leases import ANNOUNCE_LOSS, BRIEF_S, LEASE_S, LOSS_KEY, Leadership, LockReply
+from workers.engines.sql.locks.leases import ANNOUNCE_LOSS, BRIEF_S, LEASE_S, LOSS_KEY, Leadership
 from workers.engines.sql.locks.server import LockServer
 from workers.engines.sql.locks.session_locks import UNREACHABLE, SessionLocks
 from workers.engines.sql.locks.table import Acquire, LockTable, Outcome, Strength
@@ -344,7 +344,7 @@ def test_a_request_that_may_not_wait_is_put_off_for_a_brief_lock_but_not_for_lon
     simulate(main())
 
 
-def test_a_table_of_an_older_node_is_told_of_a_release_before_the_statement_ends():
+def test_a_table_that_awaits_no_brief_lock_is_told_of_a_release_before_the_statement_ends():
     async def main():
         network = Network(1)
         network.is_calm = True
@@ -361,21 +361,11 @@ def test_a_table_of_an_older_node_is_told_of_a_release_before_the_statement_ends
     simulate(main())
 
 
-def test_a_reply_with_progress_suits_older_nodes():
-    class OlderReply(Struct, array_like=True):
-        registration: int
-        first: int
-        outcomes: list[tuple[int, Outcome]]
-
-    assert msgpack.decode(msgpack.encode(LockReply(1, 2, [], [3])), type=OlderReply) == OlderReply(1, 2, [])
-    assert msgpack.decode(msgpack.encode(OlderReply(1, 2, [])), type=LockReply) == LockReply(1, 2, [])
-
-
-def test_beside_older_nodes_rows_need_no_locks_and_advisory_locks_are_refused():
+def test_on_a_mirror_rows_need_no_locks_and_advisory_locks_are_refused():
     async def main():
         locks = SessionLocks(LockClient((1, 0), AsyncMock(return_value=None)), 4)
         assert await locks.acquire({"row": UPDATE}, 0) and await locks.are_still_held(new_mark())
-        with pytest.raises(SqlError, match="older nodes"):
+        with pytest.raises(SqlError, match="a mirror"):
             await locks.acquire_advisory("a", UPDATE, None, True)
 
     simulate(main())

@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from tests.seeds import rounds
+from tests.sql.simulated_cluster import with_unordered_indexes
 from workers.engines.sql.ddl.definitions import SchemaDraft
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import owned_ddl
@@ -19,9 +20,9 @@ RARE_PIECES = [b"\\", b"\\\\", b"\\.", b'"', b'""', b"\r", b"\xff", b"\\n"]
 
 
 def table_of(columns):
-    draft = SchemaDraft([], orders_indexes=False)
+    draft = SchemaDraft([])
     draft.create(owned_ddl.parse(f"CREATE TABLE t ({columns})"))
-    return draft.tables[0]
+    return with_unordered_indexes(draft.tables[0])
 
 
 def until_error(items):

@@ -5,9 +5,9 @@ from itertools import pairwise, product
 import pytest
 
 from tests.sql.random_ranges import ASCENDING
-from workers.engines.sql.ddl.definitions import NOT_ORDERED, SchemaDraft
+from workers.engines.sql.ddl.definitions import SchemaDraft
 from workers.engines.sql.parse.owned_ddl import parse
-from workers.engines.sql.schema.table import Direction, Index
+from workers.engines.sql.schema.table import Direction
 from workers.engines.sql.txn.marks import ConnectionPool, KeyClient
 from workers.engines.sql.values.ordered_keys import (
     OrderedIndex,
@@ -38,8 +38,8 @@ STORED = {
 }
 
 
-def drafted(columns, index, orders_indexes=True):
-    draft = SchemaDraft([], orders_indexes)
+def drafted(columns, index):
+    draft = SchemaDraft([])
     draft.create(parse(f"CREATE TABLE t ({columns})"))
     draft.alter("t", *parse(f"CREATE INDEX i ON t ({index})").actions)
     return draft
@@ -71,11 +71,6 @@ def test_a_batch_gets_the_entries_of_its_single_rows(kind, index):
         rows = {f"sql:table:t:{at}": [str(at), text, "same"] for at, text in enumerate(texts)}
         single = [one.entry(*row) for one in ordered_indexes(table) for row in rows.items()]
         assert [*new_entries(table, [*rows], [*rows.values()])] == single
-
-
-def test_beside_older_nodes_an_index_has_no_order():
-    draft = drafted("a int", "a DESC", orders_indexes=False)
-    assert (draft.tables[0].indexes, draft.notice) == ([Index("i", 1, ["a"], is_ready=False)], NOT_ORDERED)
 
 
 @pytest.mark.parametrize(("vshards", "order"), [(range(512), "2301"), (range(512, 1024), "0123"), (range(0), "0123")])

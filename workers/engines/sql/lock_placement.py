@@ -11,7 +11,6 @@ import msgspec
 
 from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import NodeNumber
-from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import node_of
 from workers.engines.sql.locks.leases import LEASE_S, Leadership, LockCall, LockReply
 from workers.engines.sql.locks.server import NOT_HERE, LockServer, Reclaim
@@ -83,11 +82,9 @@ class LockPlacement:
         (share,) = self._peers.group_vshards_by_leader([0])
         return msgspec.Raw(await self._peers.ask(share.worker, CallLockTable(call, share)))
 
-    def _reclaims(self, term: int) -> list[Reclaim] | None:
+    def _reclaims(self, term: int) -> list[Reclaim]:
         if not may_locks_outlive_table(self._host.boot):
             return []
-        if self._sidecar.cluster_apply_level < levels.SQL_RECLAIMS:
-            return None
         nodes = workers_by_node(self._host.boot)
         shares = [Share(node, worker, b"") for node, workers in nodes.items() for worker in range(workers)]
         return [partial(self._announce, AnnounceLockTable(term, self._place, share), {*nodes}) for share in shares]

@@ -11,7 +11,6 @@ import os
 from collections.abc import Awaitable, Callable, Hashable
 
 from nodedb_node.host import syscalls
-from nodedb_node.membership import levels
 from workers.engines.sql.wire import Visible
 
 COUNTER_BYTES = 8
@@ -43,10 +42,9 @@ class RightsCache:
         return kept[1] if kept is not None and kept[0] == self._counter[:] else None
 
     async def fetch(self, key: Hashable, request: Callable[[], Awaitable[Visible]]) -> Visible:
-        """Returns a new reply. Nothing is cached during an upgrade, when the apply level may still rise."""
-        count = self._counter[:]
-        if (found := await request()).level == levels.OWN:
-            if len(self._answers) >= ANSWERS_MAX:
-                self._answers.clear()
-            self._answers[key] = count, found
+        """Returns a new reply, and caches it."""
+        count, found = self._counter[:], await request()
+        if len(self._answers) >= ANSWERS_MAX:
+            self._answers.clear()
+        self._answers[key] = count, found
         return found

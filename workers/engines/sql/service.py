@@ -14,7 +14,6 @@ import msgspec
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.clocks.system import now_us
-from nodedb_node.membership import levels
 from nodedb_node.native.engine import AdoptedKind
 from nodedb_node.native.feed import ChangeFeed
 from nodedb_node.native.metrics import IndexRow, publish_table_metrics
@@ -337,7 +336,7 @@ class SqlService:
                 return self.note_activity(report)
             case Denied() as denied:
                 return self.note_denial(denied)
-            case Gather(tables, question, []) if tables and self.sidecar.cluster_apply_level >= levels.SQL_PAUSES:
+            case Gather(tables, question, []) if tables:
                 return self._take_snapshots(tables, question)
             case Gather(tables, question, shares):
                 return self._gather_replies(tables, question, shares or self._shares())
@@ -408,7 +407,7 @@ class SqlService:
 
     def _call_lock_table(self, call: LockCall) -> Any:
         """Returns the reply, or an awaitable for it."""
-        if self.sidecar.cluster_apply_level < levels.SQL_LOCKS or self.is_mirror():
+        if self.is_mirror():
             return None
         return self.locks.call(call)
 

@@ -32,7 +32,7 @@ from workers.sidecar.router import ClusterClient
 from workers.sidecar.wire import Share
 
 LOCKS_MAX = 10_000  # in one listing
-NO_QUESTION = msgpack.encode(Release(0))  # what older nodes see of a request; they reply with null
+NO_QUESTION = msgpack.encode(Release(0))  # the request's unused question, which 0.10.0 still expects
 
 
 class SessionDirectory:
@@ -61,10 +61,10 @@ class SessionDirectory:
 
     async def _list_worker(self, share: Share, request: ListSessions) -> SessionListing:
         try:
-            listing: SessionListing | None = await self._ask(share, request, SessionListing | None)
+            listing: SessionListing = await self._ask(share, request, SessionListing)
         except ReplyError:
             return SessionListing(gaps=[f"node {share.node} does not answer, so its sessions may be missing"])
-        return listing or SessionListing(gaps=[f"node {share.node} runs an older version, so its sessions are missing"])
+        return listing
 
     async def signal(self, request: SignalSession) -> SignalOutcome:
         """Raises ReplyError if the session's worker does not answer."""
@@ -73,8 +73,8 @@ class SessionDirectory:
         for node, workers in workers_by_node(self._host.boot).items():
             for worker in range(workers):
                 if request.pid in pids_of_worker(node, worker, workers):
-                    outcome = await self._ask(Share(node, worker, b""), request, SignalOutcome | None)
-                    return outcome or SignalOutcome.NOT_FOUND
+                    outcome: SignalOutcome = await self._ask(Share(node, worker, b""), request, SignalOutcome)
+                    return outcome
         return SignalOutcome.NOT_FOUND
 
     async def _ask(self, share: Share, request: ListSessions | SignalSession, reply_type: Any) -> Any:

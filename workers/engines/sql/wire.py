@@ -8,7 +8,6 @@ from msgspec import Struct
 
 from nodedb_node.config import ClientsSection
 from nodedb_node.host.inboxes import Inbox
-from nodedb_node.membership import levels
 from workers.engines.sql.locks.leases import LockCall
 from workers.engines.sql.locks.table import ListedLock, Owner
 from workers.engines.sql.schema.table import Table
@@ -199,7 +198,6 @@ class Visible(Struct, frozen=True, array_like=True):
 
     tables: list[Table]
     hidden: list[str]
-    level: int = levels.OWN  # the apply level of the cluster
     blocks: dict[int, bool] = {}  # other DDL transactions on these names, and whether to wait for each
     adding: list[int] = []  # those of them that only writers and isolated transactions wait for
 
@@ -226,7 +224,7 @@ class Redefine(Struct, frozen=True, tag="redefine"):
     user: bytes
     tables: list[Table]
     removed: list[Table] = []  # dropped tables whose keys are all deleted
-    is_trial: bool = False  # only check the user's rights and the apply level
+    is_trial: bool = False  # only check the user's rights
     block: int = 0
 
 
@@ -420,22 +418,22 @@ class TakeSnapshot(Struct, frozen=True, tag="hold"):
     keep_ms: int
     engine: str = ""
     dialect: Dialect = DUCKDB
-    keys: dict[int, list[str]] = {}  # restricts tables, by number, to these keys; older versions ignore it
+    keys: dict[int, list[str]] = {}  # restricts tables, by number, to these keys
     # By table: the keys that the query's transaction has written, and their new rows as an Arrow stream. They replace
     # the stored rows, but not in the counts. Versions with another `engine` may ignore it.
     written: Written = {}
-    is_kept: bool = False  # for all queries of a transaction, which read it through ShareSnapshot (apply level 14)
+    is_kept: bool = False  # for all queries of a transaction, which read it through ShareSnapshot
 
 
 class RenewSnapshot(Struct, frozen=True, tag="renew"):
-    """Keep a transaction's snapshot for this long from now (apply level 14). Reply: null."""
+    """Keep a transaction's snapshot for this long from now. Reply: null."""
 
     moment: int
     keep_ms: int
 
 
 class ShareSnapshot(Struct, frozen=True, tag="share"):
-    """Give one query these tables of a transaction's snapshot (apply level 14). Reply: RowCounts."""
+    """Give one query these tables of a transaction's snapshot. Reply: RowCounts."""
 
     moment: int
     kept_moment: int
@@ -536,7 +534,7 @@ class EndSqlClients(Struct, frozen=True, tag="sql-end"):
 
 
 class PauseTransactions(Struct, frozen=True, tag="sql-pause"):
-    """Ask vShard 0's leader to pause distributed transactions (apply level 8). Reply: the sequencer's position."""
+    """Ask vShard 0's leader to pause distributed transactions. Reply: the sequencer's position."""
 
     token: int
     duration_ms: int  # 0 ends the pause
@@ -544,14 +542,14 @@ class PauseTransactions(Struct, frozen=True, tag="sql-pause"):
 
 
 class CallLockTable(Struct, frozen=True, tag="sql-locks"):
-    """Forward a lock call to vShard 0's leader (apply level 10). Reply: LockReply."""
+    """Forward a lock call to vShard 0's leader. Reply: LockReply."""
 
     call: LockCall
     share: Share
 
 
 class AnnounceLockTable(Struct, frozen=True, tag="sql-lock-table"):
-    """Have a worker's SQL process reclaim its locks (apply level 13). Reply: the numbers of the nodes that it knows."""
+    """Have a worker's SQL process reclaim its locks. Reply: the numbers of the nodes that it knows."""
 
     term: int
     leader: tuple[int, int]  # the new table's node and worker

@@ -11,7 +11,6 @@ from itertools import dropwhile
 
 from msgspec import structs
 
-from nodedb_node.membership import levels
 from nodedb_node.native.access import OK
 from nodedb_node.native.index import PLACES
 from workers import resp
@@ -112,16 +111,13 @@ class AuthorizedCatalog:
         await (self._shared.refresh() if wanted is None else self._shared.wait_until_loaded())
         known, claimed = self._access.find_user(user), self._service.claims
         tables = [one for one in claims.visible_tables(block, self._service.declared, claimed) if not one.is_dropped]
-        level, blocks = (
-            self._service.sidecar.cluster_apply_level,
-            claims.conflicting_transactions(block, wanted, claimed),
-        )
+        blocks = claims.conflicting_transactions(block, wanted, claimed)
         adding = claims.adding_transactions(block, wanted, claimed)
         if known is None or not self._may_run_sql(user):
             raise Refused("NOPERM this user has no permissions to run the 'sql' command")
         asked = tables if wanted is None else [table for table in tables if table.name.lower() in wanted]
         if known.user.may_access_prefix(b"", READ, "sql"):  # saves a check for each of up to 1,000 tables
-            return Visible(asked, [], level, blocks, adding)
+            return Visible(asked, [], blocks, adding)
 
         def may_read(table: Table) -> bool:
             if known.user.may_access_prefix(table.prefix.encode(), READ, "sql"):
@@ -132,7 +128,7 @@ class AuthorizedCatalog:
 
         seen = [*filter(may_read, asked)]
         names = {table.name for table in seen}
-        return Visible(seen, [table.name for table in asked if table.name not in names], level, blocks, adding)
+        return Visible(seen, [table.name for table in asked if table.name not in names], blocks, adding)
 
     async def may_write(self, asked: MayWrite) -> Visible:
         found = await self.visible_tables(asked.user, frozenset([asked.table]), asked.block)
@@ -140,7 +136,7 @@ class AuthorizedCatalog:
         for table in found.tables:
             prefix, commands = table.prefix.encode(), table.required_acl_commands(asked.verbs)
             if known is None or not all(known.user.may_access_prefix(prefix, WRITE, name) for name in commands):
-                return Visible([], [table.name], found.level)
+                return Visible([], [table.name])
         return found
 
     def note_denial(self, asked: Denied) -> None:
@@ -201,23 +197,6 @@ class AuthorizedCatalog:
             )
 
     async def _redefine_tables(self, asked: Redefine) -> None:
-        if self._service.sidecar.cluster_apply_level < levels.SQL_OWNED_TABLES:
-            hint = "finish the upgrade, or add WITH (prefix = 'some:')"
-            raise SqlError("0A000", "older nodes have only tables over a prefix", hint)
-        if self._service.sidecar.cluster_apply_level < levels.SQL_DEFINITIONS and any(
-            one.needs_newer_nodes for one in asked.tables
-        ):
-            message = "older nodes know neither sequences, enums, comments nor the actions of foreign keys"
-            raise SqlError("0A000", message, "finish the upgrade")
-        level = self._service.sidecar.cluster_apply_level
-        if any(
-            (level < levels.SQL_FURTHER_TYPES and one.needs_further_types)
-            or (level < levels.SQL_COMPUTED and one.has_computed_parts)
-            for one in asked.tables
-        ):
-            raise SqlError("0A000", "older nodes do not know this type of column or index", "finish the upgrade")
-        if level < levels.SQL_NOT_VALID and any(table.unvalidated_constraints for table in asked.tables):
-            raise SqlError("0A000", "older nodes do not know constraints that are NOT VALID", "finish the upgrade")
         for table in (*asked.tables, *asked.removed):
             self._require_read_write_access(asked.user, table)
         declared = {(one.name, one.origin): one for one in self._service.declared}
@@ -280,15 +259,6 @@ class AuthorizedCatalog:
                 return schemas
             raise name_taken_error("42P07", "relation", table.name, taken.name)
         self._check_table_limit(schemas)
-        if self._service.sidecar.cluster_apply_level < levels.SQL_COLUMNS and any(
-            one.unit or one.typed_path for one in table.columns
-        ):
-            hint = "finish the upgrade, or leave out UNIT and put the names in double quotes"
-            raise SqlError("0A000", "older nodes support neither UNIT nor capitals in unquoted column names", hint)
-        is_checked = table.is_kept_in_memory and any(one.chars_max or one.is_json for one in table.columns)
-        if is_checked and self._service.sidecar.cluster_apply_level < levels.SQL_CHECKED_TEXT:
-            hint = "finish the upgrade, or use the type text"
-            raise SqlError("0A000", "older nodes check neither the length of a text nor JSON", hint)
         if table.is_kept_in_memory and not self._service.sidecar.has_valid_paths(table):
             raise SqlError("22023", "a column's PATH is not a valid JSONPath")
         return schemas.with_table(table)

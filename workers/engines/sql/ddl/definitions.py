@@ -53,7 +53,6 @@ from workers.engines.sql.parse.stored_expressions import (
 from workers.engines.sql.schema.names import name_taken_error, spelling_hint
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import (
-    BUCKETS,
     ENUM,
     INDEX,
     INTEGERS,
@@ -78,7 +77,6 @@ INDEX_COLUMNS_MAX = 32
 EXPRESSION_CHARS_MAX = 8_192
 UNINDEXED_TYPES = ("JSON", "JSONB", "FLOAT[]", "DOUBLE[]", "INTERVAL[]")  # equal values may have different texts
 ONLY_RECORDED = "the index is recorded, but no query uses it: only indexes on whole columns of all rows are built"
-NOT_ORDERED = "indexes have no order until the upgrade is finished, and serve only equality"
 SUFFIXES = {PRIMARY: "pkey", UNIQUE: "key", INDEX: "idx", REFERENCE: "fkey", CHECK: "check"}
 
 
@@ -94,8 +92,7 @@ class SequenceCounterChange(NamedTuple):
 class SchemaDraft:
     """A working copy of all definitions, which a statement changes. Methods raise SqlError."""
 
-    def __init__(self, tables: Iterable[Table], orders_indexes: bool = True) -> None:
-        self._orders_indexes = orders_indexes
+    def __init__(self, tables: Iterable[Table]) -> None:
         self._before = {table.name.lower(): table for table in tables}
         self._tables = dict(self._before)
         self._used_enums = set[str]()  # used enums count as changed, which locks their labels
@@ -593,10 +590,8 @@ class SchemaDraft:
             index = structs.replace(
                 index, condition=wanted.expression, lowered=wanted.lowered, directions=wanted.directions
             )
-        elif self._orders_indexes:
+        else:
             index = structs.replace(index, buckets=wanted.buckets, directions=wanted.directions)
-        elif wanted.directions or wanted.buckets != BUCKETS:
-            self.notice = NOT_ORDERED
         if wanted.purpose == REFERENCE:
             key = self._build_foreign_key(table, index, wanted)
             index = structs.replace(index, columns=key.columns)

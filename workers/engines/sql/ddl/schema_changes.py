@@ -18,9 +18,8 @@ from typing import Protocol
 
 from msgspec import structs
 
-from nodedb_node.membership import levels
 from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
-from workers.engines.sql.ddl.definitions import NOT_ORDERED, SchemaDraft
+from workers.engines.sql.ddl.definitions import SchemaDraft
 from workers.engines.sql.ddl.leases import LeaseDrain
 from workers.engines.sql.ddl.primary_keys import RowRenamer
 from workers.engines.sql.ddl.rebuild import TableRebuilder
@@ -33,7 +32,6 @@ from workers.engines.sql.parse.owned_ddl import (
     CreateTable,
     NamedObjectsStatement,
     Rename,
-    unsupported_error,
 )
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import is_volatile, parse_expression_tree, referenced_sequences
@@ -95,12 +93,9 @@ class SchemaChanger:
         dialect: Dialect,
         settle: Settle,
         drain: LeaseDrain,
-        level: int,
         commits_at_once: bool,
     ) -> None:
-        """level: the cluster's apply level. commits_at_once: the statement is its whole transaction."""
-        self._orders_indexes = level >= levels.SQL_ORDERED_INDEXES
-        self._renames_rows = level >= levels.SQL_LATE_PRIMARY_KEYS
+        """commits_at_once: the statement is its whole transaction."""
         self._commits_at_once = commits_at_once
         self._catalog, self._user, self._batches = catalog, user, batches
         self._select, self._dialect, self._settle, self._drain = select, dialect, settle, drain
@@ -110,7 +105,7 @@ class SchemaChanger:
         return bool(self._batches.log.block)
 
     async def _load_draft(self) -> SchemaDraft:
-        return SchemaDraft(await retry_transient(partial(self._catalog.latest_definitions, None)), self._orders_indexes)
+        return SchemaDraft(await retry_transient(partial(self._catalog.latest_definitions, None)))
 
     async def _publish_definitions(self, tables: Sequence[Table]) -> list[Table]:
         """Stores the next versions of these tables at a moment when no transaction writes them, and returns them."""
@@ -282,15 +277,14 @@ class SchemaChanger:
         draft = await self._load_draft()
         table = draft.require_owned_table(name)
         draft.alter(name, action)
-        if isinstance(action, Constraint) and action.purpose == PRIMARY and self._renames_rows:
+        if isinstance(action, Constraint) and action.purpose == PRIMARY:
             await self._add_primary_key(table, draft.require_owned_table(name), is_alone)
             return
         if isinstance(action, AddColumn) and draft.changes and _default_differs_by_row(action.column):
             await self._catalog.redefine(Redefine(self._user, [table], is_trial=True))
             await self._settle([after.name for _, after in draft.changes], True)
-            if self._in_transaction_block:
-                draft.conversions[table.name] = {action.column.name: action.column.default or action.column.expression}
-                draft.mark_indexes_built(name)
+            draft.conversions[table.name] = {action.column.name: action.column.default or action.column.expression}
+            draft.mark_indexes_built(name)
         if not (draft.conversions or draft.moved or draft.counters):
             await self._apply_definition_changes(
                 [(before, after) for before, after in draft.changes if before is not None]
@@ -324,8 +318,6 @@ class SchemaChanger:
         old, keys = {before.name: before for before, _ in changes if before}, draft.converted_keys()
         await self._catalog.redefine(Redefine(self._user, [after for _, after in changes], is_trial=True))
         await self._settle([*old, *(name for key in keys for name in (key.child, key.parent))], True)
-        if not self._in_transaction_block:
-            raise SqlError("0A000", "older nodes cannot wait for this change of a definition", "finish the upgrade")
         for name in draft.moved:
             await self._check_prefix_unused(draft.require_owned_table(name))
         for name, expressions in draft.conversions.items():
@@ -378,9 +370,7 @@ class SchemaChanger:
 
     async def order_indexes(self, name: str) -> str:
         """Gives the indexes of earlier releases their ordered entries. They serve equality meanwhile, also after an
-        interruption. Returns a notice for the client, or nothing."""
-        if not self._orders_indexes:
-            return NOT_ORDERED
+        interruption. Returns an empty notice."""
         before = (await self._load_draft()).require_owned_table(name)
         await self._catalog.redefine(Redefine(self._user, [before], is_trial=True))
         await self._settle([before.name], False)
@@ -477,12 +467,9 @@ class SchemaChanger:
         """Refuses a change that the rows violate, and gives them the fields that it needs before it is published."""
         filling, added = dict[str, str](), [one for one in after.columns if one.path not in before.field_paths]
         for column in added:
-            is_same_for_all = not _default_differs_by_row(column)
-            if is_same_for_all and column.default and (text := await self._evaluate_default(after, column)) is not None:
+            if column.default and (text := await self._evaluate_default(after, column)) is not None:
                 filling[column.path] = text
-            elif (column.not_null or not is_same_for_all) and await self._has_matching_row(before, "true"):
-                if not is_same_for_all:
-                    raise unsupported_error("adding a column with another value for each row beside older nodes")
+            elif column.not_null and await self._has_matching_row(before, "true"):
                 raise constraints.null_values_error(after, column)
         if len(after.columns) < len(before.columns) and not any(one.not_null for one in after.columns):
             filling[PRESENCE] = ""

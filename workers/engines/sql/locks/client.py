@@ -38,7 +38,7 @@ class Request:
     """A request, from its start until its release."""
 
     wanted: Acquire
-    outcome: asyncio.Future[Outcome | None]  # None: the cluster has no lock table yet
+    outcome: asyncio.Future[Outcome | None]  # None: a mirror has no lock table
     is_probe: bool = False  # it is released in the call that acquires it
     on_outcome: Callable[[], None] | None = None  # the future's own callbacks would take another turn of the loop
     on_loss: Callable[[], None] | None = None

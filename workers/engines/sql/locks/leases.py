@@ -27,7 +27,7 @@ ANNOUNCE_LOSS = (b"nd.sql.set", LOSS_KEY, b""), (b"del", LOSS_KEY)
 
 
 class LockCall(Struct, frozen=True, tag="locks"):
-    """From an SQL process; it renews the lease. Reply: LockReply, or null while older nodes may be present."""
+    """From an SQL process; it renews the lease. Reply: LockReply, or null on a mirror."""
 
     client: int
     place: tuple[int, int]  # the client's node and worker
@@ -43,7 +43,7 @@ class LockReply(Struct, frozen=True, array_like=True):
     registration: int
     first: int  # the number of earlier outcomes
     outcomes: list[tuple[int, Outcome]]  # with their tickets
-    moving: list[int] = []  # the tickets whose waits have made progress; older nodes omit and ignore the rest
+    moving: list[int] = []  # the tickets whose waits have made progress
     term: int = 0  # the table's
     continues_term: int = 0  # the preceding table's term, while this one is closed
     awaits_brief: bool = False  # the table knows Acquire.is_brief

@@ -244,7 +244,7 @@ class SessionLocks:
         if (request := await self._request_locks([(name, strength)], waits, is_advisory=True)) is None:
             return False
         if request.outcome.result() is None:
-            raise SqlError("0A000", "older nodes have no advisory locks", "finish the upgrade")
+            raise SqlError("0A000", "a mirror has no advisory locks", "take them at its source")
         if step is None:
             self._advisory.append(request)
         else:

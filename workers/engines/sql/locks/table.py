@@ -50,7 +50,7 @@ class Acquire(Struct, frozen=True, array_like=True):
     locks: list[tuple[str, Strength]]
     waits: bool = True
     needs_grace: bool = False  # wait until the previous leader's leases have expired or been reclaimed
-    is_reclaim: bool = False  # an earlier registration has granted it; older nodes omit and ignore the rest
+    is_reclaim: bool = False  # an earlier registration has granted it
     is_brief: bool = False  # its statement commits by itself, and may be answered before the release arrives
     waits_behind: str = ""  # it waits after all if another session holds the lock of this name
 

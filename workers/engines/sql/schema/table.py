@@ -227,29 +227,8 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
         return "table" if self.is_table else self.kind
 
     @property
-    def needs_newer_nodes(self) -> bool:
-        """Whether it has anything that nodes before levels.SQL_DEFINITIONS would lose."""
-        has_actions = any(key.on_delete or key.on_update for key in self.foreign_keys)
-        return (
-            has_actions or bool(self.comment) or any(one.labels or one.sequence or one.comment for one in self.columns)
-        )
-
-    @property
-    def needs_further_types(self) -> bool:
-        """Whether it has anything that nodes before levels.SQL_FURTHER_TYPES would lose or misread."""
-        return bool(self.recorded_indexes) or any(
-            one.is_array or one.type in ("TIME", "INTERVAL", "INET") or one.precision not in (None, 6)
-            for one in self.columns
-        )
-
-    @property
-    def has_computed_parts(self) -> bool:
-        """Whether it has anything that nodes before levels.SQL_COMPUTED would not maintain."""
-        return any(one.expression for one in self.columns) or any(one.is_computed for one in self.indexes)
-
-    @property
     def unvalidated_constraints(self) -> list[str]:
-        """The names of those that are NOT VALID, which nodes before levels.SQL_NOT_VALID would take for valid."""
+        """The names of those that are NOT VALID."""
         checks = [check.name for check in self.checks if not check.is_valid]
         return checks + [key.name for key in self.foreign_keys if not key.is_valid]
 

@@ -9,7 +9,6 @@ from typing import TypeVar
 
 import pyarrow as pa
 
-from nodedb_node.membership import levels
 from workers.engines.sql.ddl import table_statements
 from workers.engines.sql.ddl.batches import BatchRunner
 from workers.engines.sql.ddl.block import DdlTransactionBlock, RestartStatement
@@ -29,7 +28,6 @@ from workers.engines.sql.wire import Changes, Declare
 from workers.engines.sql.write.owned_writes import OwnedTableWriter
 from workers.engines.sql.write.writes import QueryScope
 
-NOT_UNDONE = "until the upgrade is finished, ROLLBACK cannot undo a change of definitions"
 T = TypeVar("T")
 
 
@@ -97,11 +95,10 @@ class Definitions:
             finally:
                 await self.roll_back()
             return StatementResult(tag, None, notice=notice)
-        if await self._state.has_transactional_ddl():
-            await block.checkpoint()
+        await block.checkpoint()
         notice = await self._retry_until_tables_claimed(change, is_concurrent)
         self._state.transaction.add_step(StatementStep())
-        return StatementResult(tag, None, warning="" if block.transaction_id else NOT_UNDONE, notice=notice)
+        return StatementResult(tag, None, notice=notice)
 
     async def _retry_until_tables_claimed(
         self, change: Callable[[SchemaChanger], Awaitable[str]], is_concurrent: bool
@@ -128,7 +125,6 @@ class Definitions:
             self._state.dialect,
             self.prepare_for_ddl,
             LeaseDrain(self._state.locks, check_cancelled, is_concurrent),
-            (await self._state.visible_tables(frozenset())).level,
             self._state.mode is not CommitMode.DEFERRED,
         )
 
@@ -151,23 +147,13 @@ class Definitions:
         return await self._queries.query_rows(text, (), scope)
 
     async def prepare_for_ddl(self, tables: list[str], needs_block: bool, allows_reads: bool = False) -> None:
-        """Prepares a change of these tables. Beside older nodes the deferred writes are committed if they depend on the
-        old definitions, or may hold the only other copy of values that the change destroys. Raises RestartStatement."""
-        if (
-            needs_block
-            and not self._state.block.transaction_id
-            and self._state.mode is not CommitMode.DEFERRED
-            and await self._state.has_transactional_ddl()
-        ):
+        """Prepares a change of these tables, by claims in a block, and otherwise by locks. Raises RestartStatement."""
+        if needs_block and not self._state.block.transaction_id and self._state.mode is not CommitMode.DEFERRED:
             await self._state.block.checkpoint()
         if self._state.block.transaction_id:
-            level = (await self._state.visible_tables(frozenset())).level
-            await self._state.block.claim_tables(tables, allows_reads and level >= levels.SQL_READABLE_CLAIMS)
+            await self._state.block.claim_tables(tables, allows_reads)
             return
-        if (
-            self._state.locks.not_yet_held(wanted := locks_for_change(tables))
-            and await self._state.has_transactional_ddl()
-        ):
+        if self._state.locks.not_yet_held(wanted := locks_for_change(tables)):
             await self._state.locks.acquire(wanted, len(self._state.transaction.steps))
             raise RestartStatement  # an earlier change may have ended since the statement read the definitions
         if not self._state.transaction.fenced.isdisjoint(tables) or (

@@ -71,7 +71,7 @@ class LargeWrites:
     async def _can_spill(self, table: str) -> bool:
         """The SQL command must reply within its deadline, and other commands may write a table over a prefix."""
         state = self._state
-        if not (state.dialect.postgres and await state.has_transactional_ddl()):
+        if not state.dialect.postgres:
             return False
         return (await state.require_table_access(table, [])).is_owned
 

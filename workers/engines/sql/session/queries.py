@@ -15,7 +15,6 @@ from typing import TypeVar
 
 import pyarrow as pa
 
-from nodedb_node.membership import levels
 from nodedb_node.native.timeouts import RETRY_SHARE
 from workers.engines.sql.database import TRANSIENT, NotInMemory
 from workers.engines.sql.deadlines import Deadline
@@ -281,18 +280,18 @@ class Queries:
                 async with limit.enforce():
                     visible = await self._state.visible_tables(names)
                     if reads_sequences and self._snapshot.is_due(has_scan=True):
-                        await self._snapshot.take(visible.level, [], limit)
+                        await self._snapshot.take([], limit)
                     query = Query(self._state.node.home, visible, text, int(limit.left_s * 1000), inputs)
                     if scope.target is not None and scope.target not in query.tables():
                         raise TableRedefined(scope.target)
                     plan, reader = await self._plan_query(query, scope, setbacks)
-                    if await self._reads_one_snapshot(query, plan, visible.level, limit):
+                    if await self._reads_one_snapshot(query, plan, limit):
                         return await self._run_in_snapshot(query)
-                    guards_snapshot = setbacks.conflicts > 0 and visible.level >= levels.SQL_PREFIX_MARKS
+                    guards_snapshot = setbacks.conflicts > 0
                     found = await reader.fetch(plan, bool(scope.step and scope.step.locks), guards_snapshot)
                     if found and await self._state.visible_tables(names) != visible:
                         continue  # a block may have claimed a table, and stored uncommitted rows
-                    guard = partial(self._take_snapshot, plan, reader, scope.step, visible.level, limit)
+                    guard = partial(self._take_snapshot, plan, reader, scope.step, limit)
                     overlays = self._state.transaction.uncommitted_overlays([read.table for read in plan.snapshot])
                     rows = QueryRows(plan.snapshot, overlays, found, guard)
                     result = await self._run_plan(query, plan, reader.searches, rows)
@@ -364,11 +363,11 @@ class Queries:
             plan = StatementPlan(snapshot=reads, reason=setbacks.reason)
         return plan, self._state.plan_reader(bound.frame)
 
-    async def _reads_one_snapshot(self, query: Query, plan: StatementPlan, level: int, limit: TimeLimit) -> bool:
+    async def _reads_one_snapshot(self, query: Query, plan: StatementPlan, limit: TimeLimit) -> bool:
         """Whether the query must read the snapshot of its transaction, which is taken now if it is due."""
         has_scan = any(read.keys is None and read.table.is_kept_in_memory for read in plan.snapshot)
         if self._snapshot.is_due(has_scan) and query.tables():
-            await self._snapshot.take(level, query.tables(), limit)
+            await self._snapshot.take(query.tables(), limit)
         return self._snapshot.holders is not None
 
     async def _run_in_snapshot(self, query: Query) -> pa.Table:
@@ -396,7 +395,6 @@ class Queries:
         plan: StatementPlan,
         reader: PlanReader,
         step: StatementStep | None,
-        level: int,
         limit: TimeLimit,
         hold: Hold,
     ) -> SnapshotSizes:
@@ -406,9 +404,7 @@ class Queries:
             return held
 
         transaction = self._state.transaction
-        held = await (
-            transaction.snapshot(step, level, [*plan.snapshot], hold_and_verify) if step else hold_and_verify()
-        )
+        held = await (transaction.snapshot(step, [*plan.snapshot], hold_and_verify) if step else hold_and_verify())
         self._state.check_definitions_held(read.table for read in plan.snapshot)
         if transaction.is_isolated and reader.reads:
             await reader.add_to_transaction(verifies=step is None)

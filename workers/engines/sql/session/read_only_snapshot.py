@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 
-from nodedb_node.membership import levels
 from workers.engines.sql.database import NotInMemory, to_sql_error
 from workers.engines.sql.errors import OUT_OF_MEMORY, SqlError
 from workers.engines.sql.run.exchange import STREAM_LIFE_MS
@@ -66,10 +65,8 @@ class ReadOnlySnapshot:
             return False
         return has_scan or state.snapshot_use is SnapshotUse.AT_FIRST_READ
 
-    async def take(self, level: int, needed: Collection[Table], limit: TimeLimit) -> None:
-        """Takes the snapshot, unless older nodes or a lack of memory leave the transaction to its marks."""
-        if level < levels.SQL_KEPT_SNAPSHOTS:
-            return
+    async def take(self, needed: Collection[Table], limit: TimeLimit) -> None:
+        """Takes the snapshot, unless a lack of memory leaves the transaction to its marks."""
         state = self._state
         tables = await self._unclaimed_tables(needed)
         in_memory = [table.number for table in tables if table.is_kept_in_memory]

@@ -189,7 +189,7 @@ class Session(SessionState):
             return StatementResult(f"SELECT {found.num_rows}", found)
         if word in (*WRITES, *READS) and not is_locked and has_locking_clause(statement):
             return await self._with_row_locks(statement, parameters)
-        if word == "LOCK" and self.dialect.postgres and await self.has_transactional_ddl():
+        if word == "LOCK" and self.dialect.postgres:
             await lock_tables(statement, self.transaction, self.locks, self.require_table_access)
             return StatementResult("LOCK TABLE", None)
         if word == "COPY":

@@ -10,7 +10,6 @@ from typing import NamedTuple, Protocol
 import pyarrow as pa
 from msgspec import Struct, structs
 
-from nodedb_node.membership import levels
 from workers.engines.sql.ddl.batches import BatchRunner
 from workers.engines.sql.ddl.block import DdlTransactionBlock, SharedCatalog
 from workers.engines.sql.deadlines import Watchdog
@@ -215,9 +214,6 @@ class SessionState:
         if not self.is_read_write:
             self.check_writable()
         return await self.require_table_access(name, ["INSERT"], needs_rows=False)
-
-    async def has_transactional_ddl(self) -> bool:
-        return bool(self.block.transaction_id) or (await self.visible_tables(frozenset())).level >= levels.SQL_LOCKS
 
     async def lock_tables(self, names: Iterable[str], strength: Strength) -> None:
         await self.locks.acquire(

@@ -22,7 +22,6 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from nodedb_node.membership import levels
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.session_locks import (
@@ -74,7 +73,6 @@ TOO_LARGE = (
     "write fewer rows at a time, or use COPY with ATOMIC false",
 )
 READS_TOO_MUCH = "54000", f"a transaction can keep track of at most {ROWS_MAX} keys; a scanned table counts as 1024"
-OLDER_NODES = "0A000", "older nodes cannot check this transaction's reads", "finish the upgrade, or use READ COMMITTED"
 
 
 class Isolation(Enum):
@@ -186,7 +184,6 @@ class Transaction:
     def _forget_reads(self) -> None:
         self._read: Marks = {}
         self._ranges: set[SeenRange] = set()
-        self._read_unmarked = False  # a table was scanned beside older nodes
         self._row_counts: dict[int, int] = {}  # the sizes of scanned tables, by their numbers
         self.outlasts_statement = False  # it cannot be run again after a conflict, so its marks must be renewable
         self._renewal = MarkRenewal(self.keys, self._newest)
@@ -231,7 +228,7 @@ class Transaction:
 
     @property
     def has_read(self) -> bool:
-        return bool(self._read or self._ranges or self._read_unmarked)
+        return bool(self._read or self._ranges)
 
     @property
     def steps(self) -> Sequence[StatementStep]:
@@ -277,8 +274,6 @@ class Transaction:
 
     async def add_reads(self, marks: Marks, ranges: Collection[SeenRange] = (), verifies: bool = True) -> None:
         """Adds to the reads of an isolated transaction, if there is an instant at which they all hold."""
-        if self._read_unmarked:
-            raise SqlError(*OLDER_NODES)
         if len(marks.keys() | self._read.keys()) + len(self._ranges) + len(ranges) > ROWS_MAX:
             raise SqlError(*READS_TOO_MUCH)
         if not verifies:
@@ -294,20 +289,16 @@ class Transaction:
             raise StaleRead
 
     async def snapshot(
-        self, step: StatementStep, level: int, reads: list[TableRead], hold: Callable[[], Awaitable[SnapshotSizes]]
+        self, step: StatementStep, reads: list[TableRead], hold: Callable[[], Awaitable[SnapshotSizes]]
     ) -> SnapshotSizes:
-        """Takes the snapshot of a query by `hold`, after the marks that the step needs. level: the apply level."""
+        """Takes the snapshot of a query by `hold`, after the marks that the step needs."""
         is_first = not (self.has_read or step.taken)
         verifies = self.is_isolated and not (is_first and self.isolation is Isolation.REPEATABLE_READ)
         if not (self.is_isolated or step.locks):  # the rows of an owned table are marked when they are read again
             reads = [
                 one for one in reads if one.table == step.table and one.keys is not None and not one.table.is_owned
             ]
-        unmarked = level < levels.SQL_PREFIX_MARKS and any(one.keys is None for one in reads)
-        too_old = self.is_isolated and level < levels.SQL_PAUSES
-        if too_old or (unmarked and step.locks) or (verifies and (unmarked or self._read_unmarked)):
-            raise SqlError(*OLDER_NODES)
-        names = {name for one in reads if one.keys is not None or not unmarked for name in _names_to_watch(one)}
+        names = {name for one in reads for name in _names_to_watch(one)}
         if len(names | self._read.keys()) > ROWS_MAX:
             raise SqlError(*READS_TOO_MUCH)
         marks = step.taken | await self.keys.watch_key_versions(names - step.taken.keys())
@@ -319,7 +310,7 @@ class Transaction:
             if not verifies:
                 await self._note_digests(marks)
             self._verify_row_counts(reads, held)
-            self._read, self._read_unmarked = self._read | marks, unmarked
+            self._read = self._read | marks
         step.taken |= marks
         if step.locks:
             step.locked |= marks
@@ -348,8 +339,6 @@ class Transaction:
 
     async def verify_reads(self) -> None:
         """Checks the earlier reads again after a query on time series, whose samples are outside its snapshot."""
-        if self._read_unmarked:
-            raise SqlError(*OLDER_NODES)
         await self._changed_reads({})
 
     def _verify_row_counts(self, reads: list[TableRead], held: SnapshotSizes) -> None:
