@@ -334,6 +334,34 @@ def test_wrapping_numbers_are_compared_in_one_way() -> None:
     assert {path.name for path in files} <= {"serial.h", "pipeline_impl.h", "forward_replies.c"}
 
 
+# These may name an apply level up to that of the last release, besides nodedb_node/old_data/.
+OLD_ENTRIES = "csrc/commands/old_entries.h"
+STORED_LEVEL_CONDITIONS = {
+    "nodedb_node/membership/cluster.py: CLUSTER_EPOCH",
+    "workers/sentinel/discovery.py: ONE_MASTER",
+}
+LEVEL_AS_NUMBER = r"(?:\b[ec]->level|cluster\.level|level_in_use|apply_level) [<>]=? \d+"
+
+
+def test_only_stored_data_depends_on_an_old_level() -> None:
+    """No member is older than the last release, so nothing that is written or sent waits for one of its levels."""
+    from nodedb_node.membership.levels import OLDEST
+    from tools.docs.levels import features
+
+    old = {name for name, level in features().items() if level <= OLDEST}
+    uses = {
+        (place(path), name or number)
+        for path in [*modules().values(), *(ROOT / "csrc").rglob("*.[ch]")]
+        for name, number in re.findall(
+            rf"(?:ND_LEVEL_|levels\.|levels import )({'|'.join(old)})\b|({LEVEL_AS_NUMBER})", path.read_text()
+        )
+        if place(path) != "csrc/base/levels.h"
+    }
+    outside = {f"{file}: {use}" for file, use in uses if file != OLD_ENTRIES and "/old_data/" not in file}
+    assert outside == STORED_LEVEL_CONDITIONS
+    assert not old - {use for _, use in uses}, "nothing depends on these levels: delete their names"
+
+
 def test_a_header_begins_with_its_name_and_what_it_is() -> None:
     headers = sorted((ROOT / "csrc").rglob("*.h"))
     assert [place(path) for path in headers if not path.read_text().startswith(f"/* {path.name}")] == []

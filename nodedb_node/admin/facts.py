@@ -157,9 +157,7 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     lanes: tuple[tuple[str, TransportStatus], ...] = ()  # the lane statistics of each process that has a lane endpoint
     cluster: Cluster | None = None  # None: the node is alone
     reports: Mapping[str, NodeReport] = {}  # the other nodes' reports, by node id
-    members: Mapping[
-        str, MemberLiveness
-    ] = {}  # SWIM states by node id; omits nodes whose state is unknown, and older versions
+    members: Mapping[str, MemberLiveness] = {}  # SWIM states by node id; omits nodes whose state is unknown
     links: Mapping[int, LinkQuality] = {}  # by the other node's number
     catching_up: tuple[int, ...] = ()  # groups whose replica here has not caught up since its worker started
     datagram_refusals: Mapping[str, int] = {}  # counts of rejected SWIM datagrams, by reason

@@ -328,7 +328,7 @@ class MembershipManager:
         """Raises the cluster's log format version (apply level) after an upgrade. told: the highest version that each
         responding node supports, by node number."""
         members = await self.change(lambda members: rules.finish_upgrade(members, told))
-        log.info("the upgrade is finished", level=members.cluster.level)
+        log.info("the upgrade is finished", apply_level=members.cluster.level)
 
     async def join(
         self, token_id: str, request: JoinRequest, seen_as: str, here_as: str, vacate: Decide | None = None

@@ -64,7 +64,7 @@ class PeerStatusCollector:
     process. `tick` is called every second."""
 
     def __init__(self, node_id: str, reached: Callable[[NodeId], None]) -> None:
-        """reached: called with each node whose connection opens, and regularly with nodes of older versions."""
+        """reached: called with each node whose connection opens."""
         self._own, self._reached = node_id, reached
         self.opening: Callable[[NodeId], None] = lambda _: None  # called when a request must wait for a connection
         self.members: Callable[[], Mapping[str, MemberLiveness]] = (

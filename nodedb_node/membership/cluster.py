@@ -148,7 +148,7 @@ class Cluster(Struct, frozen=True):
     @property
     def lane_epoch(self) -> int:
         """The cluster epoch, which both sides of a lane must share. It rises with each recovery and restore. It
-        is 0, which matches any, while an older version could still drop `recoveries` from the member list."""
+        is 0, which matches any, in a list of a release that could drop `recoveries` from it."""
         return FIRST_EPOCH + self.recoveries if self.level >= levels.CLUSTER_EPOCH else 0
 
     @property

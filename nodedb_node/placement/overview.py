@@ -80,24 +80,20 @@ class Overview(Struct, frozen=True, kw_only=True):
 
 
 def group_rows(survey: ClusterView, reports: Mapping[int, NodeReport]) -> tuple[GroupRow, ...]:
-    """Returns a row per group from the reports, which are keyed by node number. Older nodes do not report a group's
-    members, so those are inferred from the replicas."""
+    """Returns a row per group from the reports, which are keyed by node number. Without a report of the leader, the
+    members are inferred from the replicas."""
     told: dict[int, list[tuple[int, int, int]]] = {}
     for number, report in reports.items():
         for replica in report.replicas:
             told.setdefault(replica.group, []).append((replica.term, replica.leader, number))
-    has_older = any(report.holdings is None for report in reports.values())
-    return tuple(_group_row(survey, group, told.get(group.number, []), has_older) for group in survey.groups)
+    return tuple(_group_row(survey, group, told.get(group.number, [])) for group in survey.groups)
 
 
-def _group_row(
-    survey: ClusterView, group: GroupView, replicas: list[tuple[int, int, int]], has_older: bool
-) -> GroupRow:
-    leader = group.leader or (max(replicas)[1] if has_older and replicas else 0)
+def _group_row(survey: ClusterView, group: GroupView, replicas: list[tuple[int, int, int]]) -> GroupRow:
     voters = group.state.voters if group.state else tuple(sorted(node for _, _, node in replicas))
     learners = group.state.learners if group.state else ()
     pinned = group.number in survey.cluster.pinned
-    return GroupRow(group.number, (group.first, group.last), leader, voters, learners, pinned)
+    return GroupRow(group.number, (group.first, group.last), group.leader, voters, learners, pinned)
 
 
 def build_overview(

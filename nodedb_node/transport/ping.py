@@ -17,7 +17,7 @@ from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.rpc.frame import CHUNK_BYTES, Kind
 from nodedb_node.rpc.hello import ANY_LANE, ANYONE
 from nodedb_node.rpc.messages import Type
-from nodedb_node.rpc.status import AnyStatus, Status, Unsupported
+from nodedb_node.rpc.status import AnyStatus, Status
 from nodedb_node.rpc.verbs import RdmaError
 from nodedb_node.transport.credentials.verify import PeerIdentity
 from nodedb_node.transport.interface import Address, Answer, Full, Message, PeerDown, PeerUp, ReceivedMessage, Transport
@@ -70,8 +70,8 @@ async def send_throughput_test_data(transport: Transport, peer: NodeId, lane: Pr
                 full := transport.call(peer, lane, Kind.QUERY, message, CHUNK_MS, in_flight[-1].set_result), Full
             ):
                 raise Refused(full.why)
-        elif not isinstance(end := await in_flight.popleft(), Unsupported):  # an older version acknowledges with that
-            _reply_body_or_raise(end)
+        else:
+            _reply_body_or_raise(await in_flight.popleft())
 
 
 class Pinger:

@@ -176,7 +176,7 @@ class Sentinel:
             await asyncio.sleep(max(POLL_S, len(others) / POLLS_PER_SECOND))
 
     async def _poll_peer(self, node: Node) -> None:
-        """Fetches a peer's addresses and state. Older versions and nodes without a Sentinel port do not reply."""
+        """Fetches a peer's addresses and state. Nodes without a Sentinel port do not reply."""
         members = self.link.members
         assert members is not None, "a worker that listens has joined its cluster's members"
         try:

@@ -61,7 +61,7 @@ class LinkMonitor:
     async def _measure(self, node: int, link: int) -> LinkQuality | None:
         before = self._lane.path(link)
         peer = None
-        with suppress(resp.ReplyError, msgspec.DecodeError):  # the node is down, or runs an older version
+        with suppress(resp.ReplyError, msgspec.DecodeError):  # the node is down
             peer = msgspec.msgpack.decode(await self._request(node), type=DatagramCounts)
         if before is None or (after := self._lane.path(link)) is None:
             return None

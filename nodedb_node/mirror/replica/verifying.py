@@ -37,7 +37,7 @@ async def check_rows_on_all_nodes(
                 found: AuditReply = await peers.call(node, wire.CheckStoredRows(token), AuditReply)
                 return found
         except (Refused, TimeoutError) as error:
-            return AuditReply(True, 1.0, problem=f"it is down, or has an older version: {str(error) or 'no answer'}")
+            return AuditReply(True, 1.0, problem=f"it is down: {str(error) or 'no answer'}")
 
     nodes = {f"node {node[:8]} of {name}": (peers, node) for name, peers in clusters.items() for node in peers.nodes()}
     busy = [name for name in nodes if not states.get(name, AuditReply()).done]
@@ -108,7 +108,7 @@ class MirrorVerifier:
                 async with asyncio.timeout(HASH_S):
                     return dict(await peers.call(node, wire.GetVShardHashes(sorted(vshards)), dict[int, VShardHash]))
             except (Refused, TimeoutError) as error:
-                self.problem = f"node {node[:8]} gives no hashes, or has an older version: {str(error) or 'no answer'}"
+                self.problem = f"node {node[:8]} gives no hashes: {str(error) or 'no answer'}"
                 return {}
 
         answers = await asyncio.gather(*map(query_node, peers.nodes()))

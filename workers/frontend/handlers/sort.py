@@ -3,7 +3,7 @@
 csrc/commands/cmd_sort.c handles sorts that stay within the sorted key's vShard. Elements and values are not read
 atomically, but STORE writes the result atomically. Does I/O: it waits for the parts.
 
-The atomic path that MULTI takes cannot replace this one: it has the limits of a script, and needs apply level 6.
+The atomic path that MULTI takes cannot replace this one: it has the limits of a script.
 """
 
 import asyncio
