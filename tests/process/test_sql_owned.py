@@ -864,3 +864,19 @@ def test_a_column_takes_the_times_that_it_prints(client, zone):
     with client.cursor().copy("COPY c FROM STDIN") as copy:
         copy.write(dump)
     assert rows(client, "SELECT count(*) FROM t JOIN c USING (id, seen)") == [(3,)]
+
+
+def test_the_command_never_orders_enums_and_addresses_as_text(client, keys):
+    client.execute("CREATE TYPE rank AS ENUM ('low', 'high'); CREATE TABLE t (id int PRIMARY KEY, r rank, a inet)")
+    client.execute("INSERT INTO t VALUES (1, 'low', '9.0.0.1'), (2, 'high', '10.0.0.1')")
+    refused = """DELETE FROM t WHERE {0} < {1}; SELECT id FROM t WHERE id = 1 AND {0} BETWEEN {1} AND {1};
+        SELECT max({0}) FROM t; SELECT x FROM (SELECT {0} AS x FROM t) ORDER BY 1; SELECT {0} FROM t ORDER BY ALL;
+        SELECT id FROM t WHERE id IN (1, 2) ORDER BY {0}; SELECT rank() OVER (ORDER BY {0}) FROM t;
+        SELECT list(id ORDER BY {0}) FROM t WHERE id; SELECT max({0}) FROM t WHERE id IN (1, 2)"""
+    for column, value in ("r", "'high'"), ("a", "'10.0.0.1'"):
+        for text in refused.format(column, value).split(";"):
+            with pytest.raises(redis.ResponseError, match="cannot order"):
+                keys.execute_command("SQL", text)
+        query = f"SELECT id FROM (FROM t ORDER BY 1) WHERE {column} <> {value} AND id > 0 ORDER BY {column}::text"
+        assert keys.execute_command("SQL", query) == [["id"], [1]]
+    client.execute("DROP TABLE t; DROP TYPE rank")

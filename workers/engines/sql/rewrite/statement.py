@@ -39,6 +39,7 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
 )
 from workers.engines.sql.rewrite.binder import UNNAMED
+from workers.engines.sql.rewrite.declared_orders import columns_with_own_order, refuse_orders_as_text
 from workers.engines.sql.rewrite.padding import pad_in_result
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
 from workers.engines.sql.rewrite.sql_type import (
@@ -170,6 +171,8 @@ def _bind_query(
     suspect = FORBIDDEN.search(query) or may_set_value or "setseed" in query.lower()
     rewrites = dialect.postgres and statements[0].type.name == "SELECT"  # MULTI is a PIVOT, which has no tree
     has_public = bool(tables) and statements[0].type.name == "SELECT" and PUBLIC.search(query) is not None
+    if not dialect.postgres and statements[0].type.name == "SELECT" and (ordered := columns_with_own_order(tables)):
+        _check_orders(query, ordered, context)
     if not (suspect or rewrites or has_public or statements[0].named_parameters):
         return found  # the tree of a long statement is expensive
     context = context._replace(quoted=found.quoted, unprintable=dialect.unprintable)
@@ -194,6 +197,13 @@ def _bind_query(
         raise SqlError("0A000", "this form of statement is not supported", hint) from None
     except RecursionError:
         raise SqlError(*TOO_DEEP) from None
+
+
+def _check_orders(query: str, columns: set[str], context: QueryContext) -> None:
+    """Binds a copy of the query as on the PostgreSQL port, only for its types. Raises SqlError."""
+    with connect(empty_database(), Dialect(True)) as cursor, suppress(*UNREAD):
+        rewriter = Rewriter(cursor, context._replace(is_strict=False), NULL)
+        refuse_orders_as_text(_parse_checked(cursor, query)[0], columns, rewriter.bind_statement)
 
 
 def expected_parameter_types(query: str, tables: Mapping[str, pa.Schema]) -> dict[int, SqlType]:
