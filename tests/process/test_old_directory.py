@@ -271,6 +271,34 @@ def test_data_of_version_0_9_opens_whole_and_goes_on(tmp_path: Path, source: str
         assert read(node, "__name__=load") == [samples]
 
 
+@pytest.mark.parametrize("source", ["directory", "backup", "archive"])
+def test_data_of_version_0_10_opens_whole_and_goes_on(tmp_path: Path, source: str) -> None:
+    """Apply level 14. Half of the orders and cached keys are in the store, and half in the log.
+
+    The archive begins with a FLUSHALL that emptied a table, as it did at that level.
+    """
+    unpack("data-v11", tmp_path)
+    with Node(tmp_path, PATIENT, workers=2) as node:
+        if source != "directory":
+            shutil.rmtree(node.data_dir)
+            node.verb("restore", tmp_path / "backup" if source == "backup" else f"file://{tmp_path}/archive")
+        client = node.start().client(decode_responses=True, protocol=2)
+        run = client.execute_command
+        trial.read_with_every_engine(SimpleNamespace(port=node.port, ask=run))
+        with node.client(username="reader", password="secret") as reader:
+            assert reader.mget(f"cache:{n}" for n in range(200)) == [b"%d" % n for n in range(200)]
+        assert run("SQL", "SELECT count(*) FROM emptied")[1:] == [[0]]
+
+        client.flushall()
+        assert client.keys("cache:*") == []
+        assert run("SQL", "INSERT INTO orders (customer, code) VALUES (1, 'new') RETURNING id")[1][0] > 40
+        for values in ("1, 'c7'", "9, 'orphan'"):
+            with pytest.raises(redis.ResponseError, match="violates"):
+                run("SQL", f"INSERT INTO orders (customer, code) VALUES ({values})")
+        assert run("SQL", "SELECT count(*) FROM orders")[1:] == [[41]]
+        assert run("SQL", "CHECK TABLE orders")[1:] == []
+
+
 @pytest.mark.parametrize("version", ["0.6", "0.7", "0.8", "0.9"])
 def test_stored_defaults_and_checks_give_what_they_gave(tmp_path: Path, version: str) -> None:
     """tests/sql/stored_expressions.py made the tables."""
