@@ -90,7 +90,7 @@ class QuorumGuard:
         if self._is_connected_to(number):
             return True
         report = (await self.reports(time.monotonic(), [number])).get(number)
-        return report is not None and (report.holdings.serves if report.holdings else report.ready)
+        return report is not None and report.holdings is not None and report.holdings.serves
 
     async def plan_rejoin_removal(self, number: int) -> Decide:
         """Returns the member list change that removes a node so that it can rejoin with a new identity. This call and

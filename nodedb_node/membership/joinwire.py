@@ -44,8 +44,8 @@ class JoinRequest(Struct, frozen=True):
     certificate_request: bytes = b""  # DER; empty if peers are not authenticated
     sealing_key: bytes = b""
     level: int = levels.UNTOLD  # the highest apply level that the node supports
-    host_workers: int = 0  # the number of workers that suits its machine; 0 from older versions
-    machine: str = "x86_64"  # its processor architecture; versions that omit this run only on x86_64
+    host_workers: int = 0  # the number of workers that suits its machine
+    machine: str = "x86_64"  # its processor architecture
     keeps_host: bool = False  # the node announces this host, so it replaces a listed node with the same host
     families: ConfiguredKeyFamilies = ConfiguredKeyFamilies()  # the key families in its configuration
 

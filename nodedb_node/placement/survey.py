@@ -62,7 +62,7 @@ class GroupView(NamedTuple):
 
     @property
     def cpu_us(self) -> tuple[int, ...]:
-        """The time in commands per second, for the same vShards as `rates`. An older leader measures none."""
+        """The time in commands per second, for the same vShards as `rates`."""
         return (self.state.cpu_us if self.state else ()) or (0,) * len(self.rates)
 
     @property

@@ -50,7 +50,7 @@ class ReceivedBytes(Struct, frozen=True, gc=False, array_like=True, tag=2):
 
 class ChannelRefused(Struct, frozen=True, gc=False, array_like=True, tag=3):
     reason: Annotated[str, Meta(max_length=500)]
-    unreachable: bool = False  # the receiver could not connect to the writer's address; older versions do not tell
+    unreachable: bool = False  # the receiver could not connect to the writer's address
 
 
 Request = OpenChannel | GetReceivedBytes | CloseChannel

@@ -57,7 +57,7 @@ class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     bytes: tuple[int, ...] = ()  # each vShard's size, starting with the group's first vShard
     commands_per_second: tuple[int, ...] = ()  # each vShard's command rate
     vectors: tuple[int, ...] = ()  # each vShard's vectors in search indexes; empty if there are none
-    cpu_us: tuple[int, ...] = ()  # each vShard's time in commands per second; empty if none, or from an older node
+    cpu_us: tuple[int, ...] = ()  # each vShard's time in commands per second; empty if none
 
 
 class LinkQuality(Struct, frozen=True, omit_defaults=True):
@@ -122,7 +122,7 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     connections: int = 0
     disk_damage: str = ""  # describes the known damage to the node's stores
     catching_up: tuple[int, ...] = ()  # groups whose replica has not caught up since its worker started
-    holdings: PlacementReport | None = None  # None from older versions, and in the status document
+    holdings: PlacementReport | None = None  # None in the status document
     blocked: dict[int, str] = {}  # only from the planner's node: by group, what its move waits for
     stopping: bool = False  # the node has got its signal, although it may still serve
 

@@ -158,9 +158,6 @@ def verify_admission(
         raise StartError(ExitCode.UNAVAILABLE, f"{address} could not be verified: {error}") from error
     if answer.why or answer.cluster is None:
         raise StartError(ExitCode.UNAVAILABLE, f"the cluster refused this node: {answer.why}")
-    if answer.machine != request.machine:  # an older member does not check the architecture
-        line = joinwire.architecture_mismatch(answer.machine, request.machine)
-        raise StartError(ExitCode.UNAVAILABLE, f"{line}. On a member, run nodedb-node node remove {answer.number}")
     return answer
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -12,7 +11,7 @@ from workers.acl.compile import compile_user
 from workers.acl.limiter import MINUTE_US, Bucket, FailureLimiter
 from workers.acl.logins import Logins, TooManyFailures
 from workers.acl.passwords import Argon2Hasher, HashQueueFull, PasswordVerifier, sha256
-from workers.acl.user import User, decode, default_user, encode
+from workers.acl.user import StoredUser, User, decode, default_user, encode
 
 
 class Plain:
@@ -234,13 +233,12 @@ def test_an_open_selector_is_named_by_its_last_beginning() -> None:
     ("category", "name"),
     [(b"json", "json.get"), (b"SEARCH", "ft.search"), (b"timeseries", "ts.add"), (b"bloom", "bf.add")],
 )
-def test_the_category_of_a_module_has_its_commands_also_for_older_nodes(category: bytes, name: str) -> None:
+def test_the_category_of_a_module_has_its_commands(category: bytes, name: str) -> None:
     user = rules.apply_rules(User(b"u"), [b"+@" + category, b"(+@all -@%s)" % category], Plain())
     wanted = commandset.allowed_commands(user.selectors[0].commands)
     assert wanted >> commandset.COMMANDS[name].bit & 1 and not wanted >> commandset.COMMANDS["get"].bit & 1
     assert decode(encode(user)) == user
-    _, older = msgspec.msgpack.decode(encode(user), type=tuple[int, User])
-    assert b"@" + category.lower() not in older.acl_list_line().lower()
-    for one in user, older:
-        allowed = [commandset.allowed_commands(selector.commands) for selector in one.selectors]
-        assert allowed == [wanted, commandset.EVERYTHING & ~wanted]
+    allowed = [commandset.allowed_commands(selector.commands) for selector in user.selectors]
+    assert allowed == [wanted, commandset.EVERYTHING & ~wanted]
+    stored_twice = StoredUser(b"u", selectors_as_given=user.selectors)
+    assert decode(encode(stored_twice)) == user

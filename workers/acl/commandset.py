@@ -9,11 +9,10 @@ from typing import NamedTuple
 
 from workers.commands import table
 from workers.commands.redis_names import CATEGORIES_OF
-from workers.commands.row import CATEGORIES, MODULE_CATEGORIES, CommandSpec, Flag
+from workers.commands.row import CATEGORIES, CommandSpec, Flag
 
 CATEGORY_NAMES: tuple[str, ...] = tuple(category[1:] for category in CATEGORIES)
 IDS_MAX = 1024  # ND_CMD_IDS_MAX
-LAST_LEVEL_WITHOUT_MODULE_CATEGORIES = 10
 
 
 class UnknownCommandError(Exception):
@@ -101,18 +100,6 @@ def first_argument_rules(rules: tuple[str, ...]) -> list[tuple[int, bytes]]:
     pairs = [rule[1:].partition("|") for rule in rules if is_first_argument_rule(rule)]
     found = [(find_command(name), first.encode("latin-1")) for name, _, first in pairs]
     return [(command.bit, first) for command, first in found if command and command.bit < IDS_MAX]
-
-
-def expand_module_categories(rules: tuple[str, ...]) -> tuple[str, ...]:
-    """Replaces rules such as +@json by one for each command, for versions that lack these categories."""
-    expanded = list[str]()
-    for rule in rules:
-        if rule[1:].lower() in MODULE_CATEGORIES.values():
-            rows = commands_in_category(rule[2:].lower())
-            expanded += [rule[0] + row.name for row in rows if row.level <= LAST_LEVEL_WITHOUT_MODULE_CATEGORIES]
-        else:
-            expanded.append(rule)
-    return tuple(expanded)
 
 
 def append_rule(rules: tuple[str, ...], rule: str) -> tuple[str, ...]:

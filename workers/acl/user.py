@@ -5,7 +5,7 @@ fresh user, make the same user again. Pure.
 """
 
 import msgspec
-from msgspec import Struct, structs
+from msgspec import Struct
 
 from nodedb_node.acl import messages
 from nodedb_node.native.kernels import glob_matches
@@ -109,18 +109,12 @@ RECORD = 1  # the format version of a stored user
 
 
 class StoredUser(User, frozen=True):
-    """A user whose rules name a module's category. Versions up to 0.6.0 cannot read such a rule, so `selectors` lists
-    its commands instead. They skip the last field."""
+    """Up to 0.10.0, a rule that names a module's category was stored twice: `selectors` lists its commands instead."""
 
     selectors_as_given: tuple[Selector, ...] = ()
 
 
 def encode(user: User) -> bytes:
-    expanded = tuple(
-        structs.replace(one, commands=commandset.expand_module_categories(one.commands)) for one in user.selectors
-    )
-    if expanded != user.selectors:
-        user = StoredUser(**structs.asdict(user) | {"selectors": expanded}, selectors_as_given=user.selectors)
     return msgspec.msgpack.encode((RECORD, user))
 
 

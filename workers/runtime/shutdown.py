@@ -22,7 +22,7 @@ from workers.shard.turn import TurnRunner
 
 LOOK_S = 0.01
 HANDOVER_US = 2_000_000
-PASSING_US = 100_000  # after the handover, for busy clients to leave after a reply, and for nodes before 0.8.0
+PASSING_US = 100_000  # after the handover, for busy clients to leave after a reply
 PIPELINES_US = 1_000_000  # how long a client may go on with a pipeline, which its library would repeat as a whole
 SIGNAL_US = 1_000_000  # how much later the supervisor may act on a signal that was sent to all processes
 LEAVING_MS = 2_000  # longest wait for the other nodes to stop forwarding commands

@@ -7,7 +7,7 @@
 #define HALTED \
     "CLUSTERDOWN group %u is halted here, other groups still work: it has a damaged key; run nodedb-node check " \
     "--repair"
-#define TOO_EARLY "ERR a key is damaged: finish the upgrade of the cluster, then run nodedb-node check --repair"
+#define NOT_HALTED "ERR a key is damaged: run nodedb-node check --repair"
 #define HALF_DONE "UNKNOWN this write met a damaged key and may be done in part; run nodedb-node check --repair"
 
 static const char *halt_group(nd_engine *e, uint32_t number)
@@ -27,7 +27,7 @@ bool damage_handle_corrupt_collection(nd_engine *e, nd_cmd *c, size_t before)
 {
     const nd_guard *guard = &e->guard;
     const bool halts = guard->vshard < ND_VSHARDS;
-    const char *error = halts ? halt_group(e, group_number_of_vshard(e, guard->vshard)) : TOO_EARLY;
+    const char *error = halts ? halt_group(e, group_number_of_vshard(e, guard->vshard)) : NOT_HALTED;
     nd_store_forbid_writes(e->store, false);
     if (!guard->stopped || (c->fatal && c->fatal != ND_STORE_BARRED))
         return false;

@@ -12,8 +12,6 @@
  * - A write below apply level (log format version) 8 does not check counts, so that it has the same effect as on nodes
  *   of that level.
  * - A missing page stops any command.
- *
- * A cluster below level 8 cannot repair, so there only the command fails and the group is not halted.
  */
 #ifndef ND_DAMAGE_H
 #define ND_DAMAGE_H
