@@ -78,8 +78,10 @@ class EditedUsers(NamedTuple):
 def note_files(state: LocalUserState, files: ConfiguredUsers, is_open: bool) -> LocalUserState:
     """Returns the state with a pending edit for each entry that has changed. is_open: `default` has no password."""
     current = {key: entry.digest for key, entry in files.entries.items()}
-    if files.keeps_users_file:
-        current = state.seen | current
+    # A start without a setting is no order, and neither is the next start with it.
+    has_new_users_file = files.users_file_digest != ABSENT and not files.keeps_users_file
+    kept = state.seen.keys() & {PASSWORDS + DEFAULT} if has_new_users_file else state.seen.keys()
+    current = {key: state.seen[key] for key in kept} | current
     pending, seen_at = {edit.key: edit for edit in state.pending}, dict(state.seen_at)
     for key in state.seen | current:
         before, digest = state.seen.get(key, ABSENT), current.get(key, ABSENT)
@@ -92,7 +94,7 @@ def note_files(state: LocalUserState, files: ConfiguredUsers, is_open: bool) -> 
             pending[key] = FileEdit(key, digest, record, replaces, number)
     # Rules go first, because they create the user.
     edits = tuple(sorted(pending.values(), key=lambda edit: not edit.key.startswith(RULES)))
-    return LocalUserState(state.history, current, seen_at, files.users_file_digest, edits)
+    return LocalUserState(state.history, current, seen_at, files.users_file_digest or state.users_file_digest, edits)
 
 
 def _may_act(state: LocalUserState, files: ConfiguredUsers, key: bytes, is_open: bool) -> bool:

@@ -79,12 +79,15 @@ def test_a_removed_line_can_be_added_again_but_not_by_a_node_that_is_behind(clus
     assert cluster.has(b"ann", b"one")
 
 
-def test_the_same_password_file_regains_access_after_a_start_without_it(cluster):
-    cluster.start(password_file="one")
-    cluster.start()
-    cluster.set_user(b"default", b"resetpass", b">forgotten")
-    cluster.start(password_file="one")
-    assert cluster.has(b"default", b"one")
+def test_a_start_without_the_settings_changes_nothing_and_neither_does_the_next(cluster):
+    texts = {"password_file": "one", "users_file": "user ann on >one\nuser bob on >one"}
+    cluster.start(**texts)
+    cluster.set_user(b"default", b"resetpass", b">rotated")
+    del cluster.records[b"bob"]
+    before = dict(cluster.records)
+    for names in (), texts, ["users_file"], texts, ["password_file"], texts:
+        cluster.start(**{name: texts[name] for name in names})
+        assert cluster.records == before
 
 
 def test_users_of_an_older_version_take_the_password_but_only_later_edits_of_the_users_file(cluster):

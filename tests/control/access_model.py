@@ -22,7 +22,7 @@ from workers.acl.user import DEFAULT
 NAMES = DEFAULT, b"ann", b"bob"
 NODES_MAX = 4
 ON, NOPASS, LOGIN = "on", "nopass", "any login"  # rights, beside hashes of passwords and key patterns
-USER_STEPS = {"change_user": 10, "edit_files": 4, "mirror_users": 1, "regain_access": 1}
+USER_STEPS = {"change_user": 10, "edit_files": 4, "mirror_users": 1, "regain_access": 1, "omit_files": 1}
 CERTIFICATE_STEPS = {"issue": 3, "invalidate": 4, "withdraw_ca_key": 1, "rotate_ca": 0.3}
 CLUSTER_STEPS = {"receive": 10, "forward": 12, "tick": 8, "catch_up": 6, "join": 3, "kill": 3, "restart": 8}
 CLUSTER_STEPS |= {"partition": 2, "copy_directory": 1, "put_back": 1, "restore": 0.3, "heal": 1}
@@ -237,6 +237,15 @@ class Model:
             self._deploy_files(node)
             self.restart(node)
             assert node.worker.users[DEFAULT].passwords == (right,), "a new password_file has no effect"
+
+    def omit_files(self, node):
+        """Starts a node without its configuration, as an operator might by hand."""
+        if self._serves(node):
+            files, node.files, names = node.files, {}, node.worker.users.keys()
+            self.kill(node)
+            node.start()
+            node.files = files
+            assert node.knowledge.is_member or node.worker.users.keys() == names, "a start has deleted a user"
 
     def mirror_users(self, node):
         if not self._serves(node):
