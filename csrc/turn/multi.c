@@ -45,6 +45,7 @@ typedef struct multi {
     bool changes; /* CLIENT PAUSE WRITE holds the transaction; unlike `writes`, this ignores read-only scripts */
     bool scripts; /* the transaction has a script, or a command that runs like one */
     bool flushes; /* the transaction has FLUSHALL or FLUSHDB */
+    bool flushes_database_0;
     python_queue python_commands; /* the commands that Python answers */
     uint8_t db;                   /* the connection's database at MULTI */
     list malformed;               /* offsets of commands with a wrong key count, which any worker can refuse */
@@ -275,7 +276,8 @@ static bool exec_in_pipeline(nd_engine *e, conn *c)
 {
     const multi *m = c->multi;
     const txn_request request = build_request(m);
-    if (!pipeline_should_queue(c) || m->python_commands.n || m->worker == NO_WORKER)
+    if (!pipeline_should_queue(c) || m->python_commands.n || m->worker == NO_WORKER ||
+        queued_flush_error(e, m->flushes_database_0))
         return false;
     if (!still_permitted(e, c))
         return true;
@@ -302,9 +304,12 @@ static bool exec_command(nd_engine *e, conn *c, const nd_arg *argv, uint32_t arg
     }
     if (!conn_is_idle_else_defer_command(c, argv, argc))
         return true;
-    if (m->scripts && m->flushes) {
+    /* A table may have been created since the flush was queued. */
+    const char *error =
+        m->scripts && m->flushes ? FLUSHES_BESIDE_SCRIPTS : queued_flush_error(e, m->flushes_database_0);
+    if (error) {
         multi_end(e, c);
-        return refuse_command(e, c, FLUSHES_BESIDE_SCRIPTS);
+        return refuse_command(e, c, error);
     }
     if (__builtin_expect(e->probes, 0) && cold_rows_park_transaction(e, c, &m->commands, &m->watches))
         return cold_rows_save_command(c, argv, argc);
@@ -491,7 +496,8 @@ static bool queue_python_command(nd_engine *e, conn *c, const nd_cmdrow *row, co
     if (command_has_name(row, "shutdown"))
         return refuse_command(e, c, "ERR Command not allowed inside a transaction");
     const uint32_t flush_argc = rewrite_flush(e, c, row, argv, argc, flush);
-    const char *error = flush_argc ? queued_flush_error(e, c->db == 0 || command_has_name(row, "flushall")) : NULL;
+    m->flushes_database_0 |= flush_argc && (c->db == 0 || command_has_name(row, "flushall"));
+    const char *error = flush_argc ? queued_flush_error(e, m->flushes_database_0) : NULL;
     if (error)
         return refuse_command(e, c, error);
     if (flush_argc)

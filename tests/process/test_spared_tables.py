@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from tests.process.node import Node, wait_for
+from tests.process.node import Node, retried, wait_for
 from tests.process.test_once import new_token
 from tests.process.test_postgresql import again, connected
 
@@ -79,6 +79,19 @@ def test_a_flush_inside_multi_is_refused_unless_it_is_of_another_database(node, 
             with pytest.raises(redis.ResponseError, match="send it on its own"):
                 refused.execute()
         assert numbered.pipeline().set("cached", 1).flushdb().exists("cached").execute() == [True, True, 0]
+    assert sql.execute("SELECT id FROM t").fetchall() == [(1,)]
+
+
+def test_a_flush_that_was_queued_before_a_table_existed_is_refused_too(node, sql):
+    sql.execute("DROP TABLE t")
+    with node.client(single_connection_client=True) as early:
+        retried(lambda: early.pipeline().flushall().execute(), "send it on its own")
+        early.execute_command("MULTI")
+        early.execute_command("FLUSHALL")
+        sql.execute("CREATE TABLE t (id serial PRIMARY KEY)")
+        sql.execute("INSERT INTO t DEFAULT VALUES")
+        with pytest.raises(redis.ResponseError, match="send it on its own"):
+            early.execute_command("EXEC")
     assert sql.execute("SELECT id FROM t").fetchall() == [(1,)]
 
 
