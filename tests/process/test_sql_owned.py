@@ -761,6 +761,7 @@ def test_a_name_in_another_case_changes_nothing(client):
         with pytest.raises(psycopg.ProgrammingError), client.cursor().copy(f"COPY {target} FROM STDIN") as copy:
             copy.write_row([8, 8] if target == '"T"' else [8])
     assert rows(client, 'SELECT "T".id AS "ID", "teamId" FROM t AS "T" ORDER BY id') == [(1, 5)]
+    assert rows(client, 'WITH "T" AS (SELECT id FROM t) SELECT id FROM "T"') == [(1,)]
     client.execute('DROP INDEX "byTeam"; ALTER TABLE t RENAME "teamId" TO teamid; UPDATE t SET teamid = 7')
 
 

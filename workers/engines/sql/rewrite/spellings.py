@@ -26,10 +26,13 @@ class Spellings:
     def check_with_entries(self, query: Node) -> None:
         """An entry of WITH would hide a table, or another entry."""
         nodes = [*walk_nodes(query)] if self._capitalized else []
-        entries = [entry["key"] for node in nodes if "cte_map" in node for entry in node["cte_map"]["map"]]
-        for name in (node["table_name"] for node in nodes if node.get("type") == "BASE_TABLE"):
-            if any(self._differ_in_case(name, entry) for entry in entries):
-                raise _ambiguous_error(name)
+        tables = [node for node in nodes if node.get("type") == "BASE_TABLE"]
+        for entry in (entry for node in nodes if "cte_map" in node for entry in node["cte_map"]["map"]):
+            body = entry["value"]["query_node"]
+            out_of_scope = set() if body["type"] == "RECURSIVE_CTE_NODE" else set(map(id, walk_nodes(body)))
+            for table in tables:
+                if id(table) not in out_of_scope and self._differ_in_case(table["table_name"], entry["key"]):
+                    raise _ambiguous_error(table["table_name"])
 
     def check_column(self, reference: Node, relations: Iterable[Relation]) -> None:
         """duckdb takes the first column that fits in any case."""
