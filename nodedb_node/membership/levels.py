@@ -20,7 +20,7 @@ UNTOLD = 3  # that of a stored member list or a node that names none
 # The level that each feature needs, in rising order. Commands state theirs in their rows (workers/commands).
 # `python -m tools.docs` copies those that C uses, as ND_LEVEL_…, to csrc/base/levels.h.
 
-# Levels up to OLDEST say only what stored data means. csrc/commands/old_entries.h has the rules of those without a note.
+# Levels up to OLDEST say only what stored data means. Those without a note are for csrc/commands/old_entries.h.
 BALANCED = 5  # even numbers of replicas and leaders per node: nodedb_node/old_data/member_lists.py
 
 FLUSHDB_KEEPS_REPLIES = 8

@@ -521,7 +521,7 @@ def test_psql_copies_rows_out_and_in(declare, node, tmp_path, options):
     def psql(*commands):
         program = programs() / "psql"
         argv = [program, "-X", "-h", "127.0.0.1", "-p", str(node.settings["sql.port"]), "-v", "ON_ERROR_STOP=1"]
-        argv += [word for command in commands for word in ("-c", command)]
+        argv += ["-U", "default", *(word for command in commands for word in ("-c", command))]
         return subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=True).stdout
 
     client = declare()
