@@ -19,7 +19,6 @@ from nodedb_node.native.udp import UdpSocket, bind_socket
 from nodedb_node.rpc.frame import Flag, Frame, Kind
 from nodedb_node.rpc.hello import VERSION_MAX, CloseReason
 from nodedb_node.rpc.messages import Type
-from nodedb_node.rpc.status import Unsupported
 from nodedb_node.transport import ping, quic
 from nodedb_node.transport.interface import Answer, Message, PeerDown, PeerUp
 from nodedb_node.transport.pyquic import HANDSHAKES_MAX, HANDSHAKES_TURN
@@ -339,9 +338,9 @@ def test_an_unknown_type_is_unsupported_or_dropped(stage: QuicStage, server: Qui
     assert services.dropped == 1 and peer.closed is None
 
 
-def test_throughput_is_measured_also_against_a_version_without_discard(stage: QuicStage) -> None:
+def test_throughput_is_measured_like_a_snapshot(stage: QuicStage) -> None:
     alice, bob = connected_pair(stage)
-    bob.handlers.on_request = lambda arrival: bob.transport.reply(arrival, Unsupported(arrival.type))
+    bob.handlers.on_request = lambda arrival: bob.transport.reply(arrival, Answer(b""))
     stage.loop.run_until_complete(ping.send_throughput_test_data(alice.transport, BOB, CONTROL, 300_000))
     assert bob.transport.stats.bulk_bytes_in == 300_000
     limits = SnapshotLimits()

@@ -15,6 +15,7 @@ def test_reset_keeps_what_the_library_said_of_itself() -> None:
         set_readonly=lambda _: None,
         reset_authentication=lambda: None,
         select=lambda _: None,
+        set_reply_mode=lambda _: None,
     )
     assert reset(ctx, [b"RESET"]) == b"+RESET\r\n"
     assert (session.name, session.lib_name, session.lib_ver) == (b"", b"redis-py", b"5.0.0")

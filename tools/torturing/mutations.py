@@ -88,7 +88,7 @@ MUTATIONS = {
     ),
     "bytes-drift": Mutation(
         "a value that is overwritten in place keeps its old size in the count of bytes",
-        ((STORE, "        nd_adjust_data_bytes(s, v, (uint64_t)row->len - r->vlen);\n", ""),),
+        ((STORE, "        nd_adjust_row_size(s, v, r, 0, (uint64_t)row->len - r->vlen);\n", ""),),
     ),
     "multi-keyless-script": Mutation(
         "a transaction follows its script that names no key to another leader",

@@ -634,14 +634,7 @@ class Protocol:
             case "deallocate":
                 return self._run_deallocate_statement(statement.fields.get("name"))
             case "declare":
-                name, query, holds = parse_declare(statement)
-                if first_word(query).upper() not in QUERY_STARTS:
-                    raise SqlError("42601", "a cursor needs a query")
-                if SignalQuery(query).calls:
-                    raise SqlError(*IN_CURSOR)
-                portal = yield from self._run_in_session(query, values)
-                self._cursors.open(name, portal, holds or self._is_own_transaction, self.settings.savepoint_count)
-                return Portal("DECLARE CURSOR")
+                return (yield from self._declare_cursor(*parse_declare(statement), values))
             case "fetch" | "move":
                 return self._cursors.fetch(statement)
             case "close":
@@ -653,6 +646,15 @@ class Protocol:
                 return (yield from self._run_copy_statement(text))
             case _:
                 return (yield from self._run_in_session(text, values))
+
+    def _declare_cursor(self, name: str, query: str, holds: bool, values: list[str | None] | tuple[()]) -> Talk[Portal]:
+        if first_word(query).upper() not in QUERY_STARTS:
+            raise SqlError("42601", "a cursor needs a query")
+        if SignalQuery(query).calls:
+            raise SqlError(*IN_CURSOR)
+        portal = yield from self._run_in_session(query, values)
+        self._cursors.open(name, portal, holds or self._is_own_transaction, self.settings.savepoint_count)
+        return Portal("DECLARE CURSOR")
 
     def _run_deallocate_statement(self, name: str | None) -> Portal:
         if name is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 
 import pyarrow as pa
 
@@ -30,11 +31,9 @@ def refuse_orders_as_text(query: Node, columns: set[str], bind: Callable[[Node],
     if not (operands := [*_ordered_operands(query)]):
         return
     is_ordered = any(fold_case(operand.get("column_names", [""])[-1]) in columns for operand in operands)
-    try:
+    with suppress(SqlError, *UNREAD):  # the names decide
         bind(query)
         is_ordered = any(map(_has_own_order, _ordered_operands(query)))
-    except (SqlError, *UNREAD):
-        pass
     if is_ordered:
         hint = "use the PostgreSQL port, or cast to text for the alphabetical order"
         raise SqlError("0A000", "the SQL command cannot order the values of an enum or of inet", hint)
