@@ -6,7 +6,6 @@
 #include <string.h>
 #include <utf8proc.h>
 
-
 #define NUMBER_CHARS 64
 
 typedef enum char_class {

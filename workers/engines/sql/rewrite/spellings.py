@@ -38,7 +38,7 @@ class Spellings:
         """duckdb takes the first column that fits in any case."""
         if not self._capitalized:
             return
-        *_, owner, name = "", *reference["column_names"]
+        owner, name = ["", *reference["column_names"]][-2:]
         is_exact = [
             not (self._differ_in_case(name, column) or self._differ_in_case(owner, relation.spelling))
             for relation in relations
