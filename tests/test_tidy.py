@@ -126,8 +126,8 @@ def test_packages_import_only_lower_ones() -> None:
 
 
 # The same for workers/engines/sql/. Its other modules stand above all of these.
-SQL_FLOORS = ["once", "deadlines", "errors", "schema", "parse", "locks", "wire", "values", "database", "rewrite"]
-SQL_FLOORS += ["plan", "memory", "run", "txn", "read", "write", "ddl", "session", "pgwire"]
+SQL_FLOORS = ["once", "reversible", "deadlines", "errors", "schema", "parse", "locks", "wire", "values", "database"]
+SQL_FLOORS += ["rewrite", "plan", "memory", "run", "txn", "read", "write", "ddl", "session", "pgwire"]
 
 
 def test_the_stages_of_sql_import_only_lower_ones() -> None:

@@ -11,12 +11,13 @@ import hashlib
 import math
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from workers.engines.sql.deadlines import Deadline
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import CALL_S, LOCKS_MAX, LockClient, Request
 from workers.engines.sql.locks.table import Acquire, Outcome, Owner, Strength
+from workers.engines.sql.reversible import ReversibleChanges
 
 Wanted = Mapping[str, Strength]  # lock modes by lock name
 
@@ -46,6 +47,13 @@ def table_lock_name(table: str) -> str:
     return f"table {table.lower()}"
 
 
+class GrantedRequest(NamedTuple):
+    step: int
+    request: Request
+    highest_step: int  # among this request and the earlier ones, so that a rollback need not look further back
+    changes: ReversibleChanges  # of the held locks
+
+
 class SessionLocks:
     """Acquires and releases the locks of one session. Methods raise SqlError."""
 
@@ -60,7 +68,7 @@ class SessionLocks:
         self._statement_ends_s = math.inf
         self._woken: asyncio.Future[None] | None = None  # during a wait
         self._is_cancelled = False
-        self._requests = list[tuple[int, Request]]()  # the transaction's requests, with their step numbers
+        self._requests = list[GrantedRequest]()  # those of the transaction
         self._held = dict[str, Strength]()  # the transaction's lock modes, by lock name
         self._advisory = list[Request]()  # advisory locks that outlast the transaction
         self._early: Request | None = None  # for the locks that the running statement expects to need
@@ -104,8 +112,7 @@ class SessionLocks:
         for at in range(0, len(missing), LOCKS_MAX):
             if (request := await self._request_locks(missing[at : at + LOCKS_MAX], waits)) is None:
                 return False
-            self._requests.append((step, request))
-            self._held.update(request.wanted.locks)
+            self._keep(step, request)
         return True
 
     def ask_early(self, wanted: Wanted, is_brief: bool, waits_behind: str = "") -> None:
@@ -141,8 +148,7 @@ class SessionLocks:
             if request.outcome.result() is Outcome.GRANTED:
                 self._count_wait(begun_s)
                 self._early = None
-                self._requests.append((step, request))
-                self._held.update(missing)
+                self._keep(step, request)
                 return True
         self.drop_early()
         return False
@@ -152,15 +158,25 @@ class SessionLocks:
             self._client.release(self._early)
             self._early = None
 
-    def release(self, first_step: int = WHOLE_TRANSACTION) -> None:
-        """Releases the locks of this step and all later ones, without waiting for the lock table."""
-        requests, self._requests, self._held = self._requests, [], {}
-        for step, request in requests:
-            if step >= first_step:
-                self._release_held(request)
+    def _keep(self, step: int, request: Request) -> None:
+        highest_step = max(step, self._requests[-1].highest_step) if self._requests else step
+        self._requests.append(GrantedRequest(step, request, highest_step, changes := ReversibleChanges()))
+        changes.update(self._held, dict(request.wanted.locks))
+
+    def release(self, first_step: int = WHOLE_TRANSACTION) -> list[Request]:
+        """Releases the locks of this step and all later ones, without waiting for the lock table. Returns their
+        requests."""
+        latest, released = list[GrantedRequest](), list[Request]()
+        while self._requests and self._requests[-1].highest_step >= first_step:
+            latest.append(self._requests.pop())
+            latest[-1].changes.undo()
+        for granted in reversed(latest):
+            if granted.step >= first_step:
+                self._release_held(granted.request)
+                released.append(granted.request)
             else:
-                self._requests.append((step, request))
-                self._held.update(request.wanted.locks)
+                self._keep(granted.step, granted.request)
+        return released
 
     def keep_until(self, work: Coroutine[Any, Any, None]) -> None:
         """Starts the work, and holds back the session's releases until it has ended."""
@@ -174,13 +190,8 @@ class SessionLocks:
 
     async def release_everywhere(self, first_step: int = WHOLE_TRANSACTION) -> None:
         """Releases the locks of this step and all later ones, so that no session finds them taken afterwards."""
-        if self._requests:
-            must_flush = False
-            for step, request in self._requests:
-                must_flush |= step >= first_step and not request.is_brief
-            self.release(first_step)
-            if must_flush:
-                await self._flush_releases()
+        if any(not request.is_brief for request in self.release(first_step)):
+            await self._flush_releases()
 
     async def is_free(self, name: str, waits: bool) -> bool:
         """Whether the lock table finds a moment at which no other session holds a lock exclusively."""
@@ -217,7 +228,7 @@ class SessionLocks:
             self._client.confirmed_loss_mark = loss_mark
         if self._has_lost_advisory:
             raise SqlError(*ADVISORY_LOST)
-        return not any(one.is_interrupted and not one.on_loss for _, one in self._requests)
+        return not any(one.is_interrupted and not one.on_loss for _, one, _, _ in self._requests)
 
     async def _flush_releases(self) -> None:
         """Waits until sessions on other nodes see the releases so far, if the lock table can be reached."""
@@ -229,7 +240,7 @@ class SessionLocks:
     @property
     def relies_on_advisory(self) -> bool:
         """Whether the session or its transaction has an advisory lock, or has lost one."""
-        return self._has_lost_advisory or bool(self._advisory) or any(one.on_loss for _, one in self._requests)
+        return self._has_lost_advisory or bool(self._advisory) or any(one.on_loss for _, one, _, _ in self._requests)
 
     def _note_advisory_loss(self) -> None:
         self._has_lost_advisory = True
@@ -248,8 +259,7 @@ class SessionLocks:
         if step is None:
             self._advisory.append(request)
         else:
-            self._requests.append((step, request))
-            self._held[name] = strength
+            self._keep(step, request)
         return True
 
     async def release_advisory(self, name: str, strength: Strength) -> bool:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
@@ -134,10 +135,20 @@ class PendingMembers:
     def __init__(self) -> None:
         self._sorted, self._unsorted = dict[bytes, list[bytes]](), dict[bytes, list[bytes]]()
 
-    def note(self, commands: Iterable[Command]) -> None:
-        for command in commands:
-            if command[0] == b"ZADD":
-                self._unsorted.setdefault(command[1], []).extend(command[3::2])
+    def note(self, commands: Iterable[Command]) -> Callable[[], None]:
+        """Returns a function that forgets these members, once all later ones are forgotten."""
+        additions = [command for command in commands if command[0] == b"ZADD"]
+        for command in additions:
+            self._unsorted.setdefault(command[1], []).extend(command[3::2])
+        return partial(self._forget, additions)
+
+    def _forget(self, additions: list[Command]) -> None:
+        for command in reversed(additions):
+            for member in reversed(command[3::2]):
+                if newest := self._unsorted.get(command[1]):
+                    newest.pop()
+                else:
+                    del self._sorted[command[1]][bisect_left(self._sorted[command[1]], member)]
 
     def within(self, span: KeyRange) -> Iterator[bytes]:
         for bucket in span.buckets:

@@ -36,6 +36,7 @@ from workers.engines.sql.memory.unfit_values import to_marked_arrow
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.locking import LockMode
 from workers.engines.sql.plan.statements import TableRead
+from workers.engines.sql.reversible import ReversibleChanges
 from workers.engines.sql.run.execute import UncommittedRows
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.schema.owned_keys import fences_prefix, index_prefix
@@ -192,6 +193,7 @@ class Transaction:
 
     def _forget_steps(self) -> None:
         self._steps: list[StatementStep] = []
+        self._undo: list[tuple[ReversibleChanges, int, dict[str, bool]]] = []  # with `_size` and `_timing`
         self._checked: Marks = {}
         self._checked_again: set[MarkedKey] = set()  # other marks that later steps have of the keys in `_checked`
         self._referenced: set[bytes] = set()  # referenced keys that are not in `_checked`
@@ -465,7 +467,7 @@ class Transaction:
             for step in steps:
                 self.add_step(step)
         except SqlError:
-            self.replace_steps(self._steps[:kept])
+            self._drop_steps(kept)
             raise
 
     def add_step(self, step: StatementStep) -> None:
@@ -478,25 +480,30 @@ class Transaction:
         if self._size + (size := step.size) > BYTES_MAX or count > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
         self._steps.append(step)
-        self._checked |= new
+        self._undo.append((changes := ReversibleChanges(), self._size, self._timing))
+        changes.update(self._checked, new)
         if len(new) < len(marks):
-            self._checked_again.update(marks.items() - new.items())
+            changes.add(self._checked_again, marks.items() - new.items())
         if parents or self._referenced:
-            self._referenced.update(parents)
-            self._referenced.difference_update(new)
+            changes.add(self._referenced, parents)
+            changes.remove(self._referenced, new)
         self._size += size
         self._timing = self._timing if step.timing is None else step.timing
-        for key in step.sequences:
-            self._restarts[key] = step
-        self.members.note(step.commands)
+        changes.update(self._restarts, dict.fromkeys(step.sequences, step))
+        changes.on_undo(self.members.note(step.commands))
         for entry, members in step.entries.items():
-            self.entries.setdefault(entry, {}).update(members)
+            changes.update_nested(self.entries, entry, members)
         if step.table is not None and step.rows:
-            self._tables[step.table.number] = step.table
-            self._rows.setdefault(step.table.number, {}).update(step.rows)
-            self.inserted |= step.inserted
-            for place in step.columns:
-                self.columns.add((step.table.number, place))
+            changes.update(self._tables, {step.table.number: step.table})
+            changes.update_nested(self._rows, step.table.number, step.rows)
+            changes.add(self.inserted, step.inserted)
+            changes.add(self.columns, [(step.table.number, place) for place in step.columns])
+
+    def _drop_steps(self, kept: int) -> None:
+        while len(self._steps) > kept:
+            self._steps.pop()
+            changes, self._size, self._timing = self._undo.pop()
+            changes.undo()
 
     async def next_sequence_values(self, sequence: ColumnSequence, count: int) -> range:
         """Draws `count` values from a sequence. A sequence that this transaction restarted is counted locally."""
@@ -655,7 +662,7 @@ class Transaction:
         if self.is_isolated:
             raise SqlError("25001", "this statement would end the isolation of the transaction", "commit first")
         emptied = [StatementStep(timing=step.timing) for step in self._steps]
-        timing, committed, outlasts = self._timing, self._committed_steps, self.outlasts_statement
+        committed, outlasts = self._committed_steps, self.outlasts_statement
         last = max((at for at, step in enumerate(self._steps, 1) if step.commands), default=committed)
         try:
             await self.commit()
@@ -664,19 +671,18 @@ class Transaction:
             self._is_doomed = True
             raise
         finally:
-            self._steps, self._timing, self._committed_steps = emptied, timing, committed
-            self.outlasts_statement = outlasts
+            self.replace_steps(emptied)
+            self._committed_steps, self.outlasts_statement = committed, outlasts
 
     def roll_back_to_step(self, steps: int) -> None:
         """Keeps only the first steps. The reads stay, since the client has seen their results."""
-        kept, dropped = self._steps[:steps], self._steps[steps:]
-        for step in dropped if self.isolation is Isolation.SERIALIZABLE else []:
+        for step in self._steps[steps:] if self.isolation is Isolation.SERIALIZABLE else []:
             # The client has learnt that the key is unused.
             for key in step.taken.keys() & map(str.encode, step.inserted):
                 both = (key, self._read.setdefault(key, step.taken[key])), (key, step.taken[key])
                 if self._renewal.latest_marks(both)[key] == NEVER_HOLDS:
                     self._read[key] = NEVER_HOLDS
-        self.replace_steps(kept)
+        self._drop_steps(steps)
 
     def roll_back(self) -> None:
         self._forget_reads()
