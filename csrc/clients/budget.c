@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#define SPARES_BYTES_MAX 67108864 /* clients that hold more keep no empty buffers */
+
 uint64_t nd_engine_client_memory(const nd_engine *e) { return e->waits.budget.bytes; }
 
 void nd_engine_limit_client_memory(nd_engine *e, uint64_t bytes)
@@ -66,6 +68,12 @@ static bool fits_budget(const nd_engine *e, const conn *c, uint64_t more)
 {
     const uint64_t max = e->cfg.clients_bytes_max, others = e->waits.budget.bytes - c->weight;
     return max == 0 || e->waits.budget.bytes + more <= max || others <= max / 4 || e->waits.budget.exempt == &c->wait;
+}
+
+bool budget_has_room_for_spares(const nd_engine *e)
+{
+    const uint64_t max = e->cfg.clients_bytes_max, used = e->waits.budget.bytes;
+    return used <= SPARES_BYTES_MAX && (max == 0 || used <= max / 8) && !budget_has_waiting_clients(e);
 }
 
 static bool wait_timed_out(const nd_engine *e, const conn *c)

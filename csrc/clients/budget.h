@@ -30,4 +30,5 @@ void budget_discard_command(nd_engine *e, conn *c);  /* discards and refuses the
 void budget_resume_waiting(nd_engine *e);            /* resumes the waiting connections that now fit */
 void budget_check_deadline(nd_engine *e, conn *c);   /* call regularly for each connection */
 bool budget_has_waiting_clients(const nd_engine *e); /* whether any connection waits */
+bool budget_has_room_for_spares(const nd_engine *e); /* whether connections may keep empty buffers for a moment */
 #endif

@@ -103,6 +103,23 @@ static void large_replies_take_turns(uint32_t owner)
     end_both(ws);
 }
 
+/* The next large reply needs no new pages, and an idle client holds none. */
+static void a_large_buffer_stays_only_for_a_moment(void)
+{
+    worker ws[WORKERS];
+    start(ws);
+    const size_t size = VALUE / 8;
+    client c = connect_to(&ws[0]);
+    say(&c, "set", key_of(0, 0), value, size);
+    say(&c, "get", key_of(0, 0), NULL, 0);
+    serve(ws, &c, 1, 2);
+    ND_ASSERT(nd_engine_client_memory(ws[0].engine) >= size);
+    expire(ws, 200000);
+    ND_ASSERT(nd_engine_client_memory(ws[0].engine) < size);
+    client_end(&c);
+    end_both(ws);
+}
+
 /* Later replies fill the budget, and a later write must not pass the read that waits. */
 static void withheld_replies_keep_their_order(void)
 {
@@ -161,6 +178,7 @@ static void who_does_not_read_gives_way(void)
 int main(void)
 {
     half_commands();
+    a_large_buffer_stays_only_for_a_moment();
     large_replies_take_turns(0);
     large_replies_take_turns(1);
     withheld_replies_keep_their_order();
