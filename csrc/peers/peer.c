@@ -51,6 +51,7 @@
 #define COMMANDS_WAITING_MAX 67108864 /* bytes that may wait for a full ring; only a hung worker leaves more */
 #define BUFFER_KEEP 1048576           /* a larger buffer is freed when it is empty */
 #define MESSAGES_PER_POLL 256
+#define PREFETCHED_MAX 16        /* commands whose rows are prefetched together */
 #define MESSAGES_FOR_ORDER 65536 /* messages per poll for a worker that must drain its rings */
 #define CATCH_UP_POLLS_MAX 64    /* rings that are never empty suspend the deadlines for so many polls */
 #define INBOX_BYTES_MAX 16777216 /* bytes of published messages to collect before delivering them */
@@ -584,6 +585,26 @@ static bool handle_acknowledgement(nd_engine *e, uint32_t worker, const nd_ring_
     return true;
 }
 
+/* Prefetches the rows of the reads among the next commands, since a cache miss is most of a GET's cost. Returns where
+ * those commands end. */
+static size_t prefetch_rows(nd_engine *e, const nd_ring_msg *msg, size_t at)
+{
+    nd_prefetch_list rows;
+    rows.n = 0;
+    for (uint32_t i = 0; i < PREFETCHED_MAX && msg->len - at > COMMAND_PREFIX; i++) {
+        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(msg->data + at + 14));
+        const uint32_t vshard = get16(msg->data + at + 16);
+        if (!row || !(row->flags & ND_CMD_READ)) /* a write's row is prefetched when it is applied */
+            break;
+        at += COMMAND_PREFIX;
+        const uint32_t argc = decode_args(e, msg->data, msg->len, &at);
+        if (argc > 1 && row->key_first == 1 && vshard >= e->vshard_first && vshard <= e->vshard_last)
+            nd_store_list_for_prefetch(e->store, &rows, vshard, ND_TYPE_STRING, &e->argv[1]);
+    }
+    nd_store_prefetch_list(&rows);
+    return at;
+}
+
 static void handle_message(nd_engine *e, uint32_t worker, const nd_ring_msg *msg)
 {
     if (msg->type == MSG_WAKE)
@@ -596,10 +617,13 @@ static void handle_message(nd_engine *e, uint32_t worker, const nd_ring_msg *msg
     else if (msg->type >= MSG_TOPICS)
         good = good && pubsub_receive_from_worker(e, worker, msg->type, msg->data, msg->len);
     e->peers[worker].received_ms = (uint32_t)msg->request_id;
-    for (size_t at = 0; good && msg->type < MSG_TOPICS && at < msg->len;)
+    for (size_t at = 0, prefetched = 0; good && msg->type < MSG_TOPICS && at < msg->len;) {
+        if (msg->type == MSG_COMMANDS && at >= prefetched)
+            prefetched = prefetch_rows(e, msg, at);
         good = msg->type == MSG_COMMANDS  ? handle_command(e, worker, msg->data, msg->len, &at, NEW)
                : msg->type == MSG_REPLIES ? handle_reply(e, worker, msg, &at)
                                           : handle_acknowledgement(e, worker, msg, &at);
+    }
     if (!good) { /* the checksum was valid, so the sender is broken and nothing later can be trusted */
         nd_engine_log_event(e, ND_EVENT_RING_CORRUPT, worker, msg->type, "message");
         e->fatal = -EBADMSG;
