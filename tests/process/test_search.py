@@ -557,6 +557,8 @@ def test_skipinitialscan_is_refused_while_it_would_have_to_skip_a_document(node:
     call("SET", "[new]*:no hash", "other")
     call(*create)
     call("HSET", "[new]*:1", "body", "keep")
+    with pytest.raises(redis.ResponseError, match="Index already exists"):
+        call(*create)
     with pytest.raises(redis.ResponseError, match="only while there are none"):
         call("FT.ALTER", "fresh", "SKIPINITIALSCAN", "SCHEMA", "ADD", "title", "TEXT")
     call("FT.DROPINDEX", "fresh")

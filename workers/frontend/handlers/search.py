@@ -95,7 +95,9 @@ async def create_index(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     schema = parse_create(argv)
     _require_read_access(ctx, schema, "ft.create")
     if SKIP_EXISTING in schema.hints:
-        await _require_no_documents(ctx, schema)
+        await ctx.indexes.require_latest()
+        if ctx.search.schemas.find(schema.name) is None:  # otherwise the error is that the index exists
+            await _require_no_documents(ctx, schema)
         schema = msgspec.structs.replace(schema, hints=tuple(hint for hint in schema.hints if hint != SKIP_EXISTING))
     await ctx.indexes.change(lambda schemas: _check_index_buildable(ctx, schemas.with_index(schema, PLACES)))
     return resp.OK
