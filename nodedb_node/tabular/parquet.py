@@ -113,6 +113,13 @@ def _reject_coded_numbers(column: pa.Field) -> None:
             raise FileError(f"{line}: convert it to times or text first, as with astype(str) in pandas")
 
 
+def _reject_intervals(schema: pq.ParquetSchema) -> None:
+    """Raises FileError for Parquet's own intervals, which Arrow reads as twelve bytes."""
+    for column in schema:
+        if column.converted_type == "INTERVAL":
+            raise FileError(f"column {quote_value(column.path)} holds intervals: convert it to text or seconds first")
+
+
 def _spell_infinite_times(name: str, texts: pa.Array) -> pa.Array:
     """Replaces Arrow's placeholder for an infinite time. Raises FileError for other times that it cannot spell."""
     texts = pc.replace_substring_regex(texts, _INFINITE, r"\1infinity")
@@ -204,6 +211,7 @@ class ParquetSource:
         file = pq.ParquetFile(source, page_checksum_verification=True)
         index = _pandas_range_index(file)
         if not self.columns:
+            _reject_intervals(file.schema)
             self._read_schema(file.schema_arrow)
             self.columns = dict.fromkeys(index, rows.INTEGER) | self.columns
         names, kinds, number = list(self.columns), list(self.columns.values()), 0

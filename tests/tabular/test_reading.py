@@ -9,6 +9,7 @@ import json
 import uuid
 import zipfile
 
+import duckdb
 import openpyxl
 import pandas as pd
 import pyarrow as pa
@@ -584,6 +585,12 @@ def test_times_of_parquet_that_would_become_numbers_are_refused(read):
     period = {"ARROW:extension:name": "pandas.period", "ARROW:extension:metadata": '{"freq": "M"}'}
     with pytest.raises(FileError, match=r"'x' has the type 'pandas\.period'"):
         read(parquet_bytes(pa.array([674]), pa.field("x", pa.int64(), metadata=period)), key=None)
+
+
+def test_intervals_of_parquet_are_refused(read, tmp_path):
+    duckdb.execute(f"COPY (SELECT INTERVAL 1 DAY AS x) TO '{tmp_path}/intervals.parquet'")
+    with pytest.raises(FileError, match="'x' holds intervals"):
+        read((tmp_path / "intervals.parquet").read_bytes(), key=None)
 
 
 def test_no_exported_text_becomes_a_formula_at_another_separator():
