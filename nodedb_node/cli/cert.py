@@ -353,9 +353,11 @@ def finish_ca_rotation(config_file: str | None, data_dir: str | None) -> int:
 def set_ca_key_holders(config_file: str | None, data_dir: str | None, nodes: tuple[str, ...], force: bool) -> int:
     """Give the CA's private key to these nodes only, so that only they can issue and revoke.
 
-    The other nodes cannot renew their certificates, so leaving out a member of the cluster needs --force."""
+    NODE is a member's number, or a node's id. The other nodes cannot renew their certificates, so leaving out a member
+    of the cluster needs --force."""
     with open_cert_directory(config_file, data_dir, change=True) as place:
-        ids = [_parse_node_id(node) for node in nodes]
+        by_number = {str(number): node for node, number in place.members().items()}
+        ids = [_parse_node_id(by_number.get(node, node)) for node in nodes]
         if not force and (others := [number for node, number in place.members().items() if node not in ids]):
             line = f"without the key, {levels.format_nodes(others)} would be cut off when their certificates expire"
             raise StartError(ExitCode.UNAVAILABLE, f"{line}: name all members, or add --force and renew for them")
