@@ -1,10 +1,11 @@
 """Decides what the configuration's files do to the users. Pure.
 
-A file consists of entries: a user's rules, and a user's passwords. Each is known by a digest.
+A file consists of entries, which are known by digests: each user's rules, its passwords, and whether it is enabled.
 
 Invariant: an entry acts only when it differs from what this node read at its previous start, and only once in a
-cluster, however many nodes have the file. An edit is an operation on one entry, so it can wait for a majority and be
-applied to newer users, and applying it again changes nothing.
+cluster, however many nodes have the file. It does not act if, after the file was written, a command has restricted that
+part of the user or another node's file has changed it. An edit is an operation on one entry, so it can wait for a
+majority and be applied to newer users, and applying it again changes nothing.
 """
 
 from __future__ import annotations
@@ -16,11 +17,18 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
-from nodedb_node.acl.messages import DEFAULT, PASSWORDS, RULES, ConfiguredUsers
+from nodedb_node.acl.messages import DEFAULT, ENABLED, PASSWORDS, RULES, ConfiguredUsers, FileEntry
 
 ABSENT: Final = b""  # the digest of an entry that the files do not have
 VERSIONS_MAX = 32  # remembered for each entry
-NOPASS_FIELD, PASSWORDS_FIELD = 2, 4  # their positions in a record (workers/acl/user.py)
+CHANGES_MAX = 1024  # remembered for the entries that no file has had
+ENABLED_FIELD, NOPASS_FIELD, PASSWORDS_FIELD, RIGHTS_FIELD = 1, 2, 4, 5  # positions in a record (workers/acl/user.py)
+FIELDS = {ENABLED: (ENABLED_FIELD,), PASSWORDS: (NOPASS_FIELD, PASSWORDS_FIELD)}  # by kind; the rules have the others
+
+
+class LastChange(NamedTuple):
+    wall_ms: int = 0
+    is_command: bool = False
 
 
 class UserHistory(Struct, frozen=True, array_like=True):
@@ -28,6 +36,7 @@ class UserHistory(Struct, frozen=True, array_like=True):
 
     taken: dict[bytes, dict[bytes, int]] = {}  # by entry, the digests that it took from files, numbered in that order
     had_named_users: bool = False  # there has been a user other than `default`
+    changes: dict[bytes, LastChange] = {}  # by entry
 
     def last_number(self, key: bytes) -> int:
         return max(self.taken.get(key, {}).values(), default=0)
@@ -40,7 +49,22 @@ class UserHistory(Struct, frozen=True, array_like=True):
             if ours != theirs:
                 numbered = ((max(ours.get(digest, 0), theirs.get(digest, 0)), digest) for digest in ours | theirs)
                 taken[key] = {digest: number for number, digest in sorted(numbered)[-VERSIONS_MAX:]}
-        return UserHistory(taken, self.had_named_users or other.had_named_users)
+        changes = self.changes | {key: max(new, self.last_change(key)) for key, new in other.changes.items()}
+        for key in sorted(changes.keys() - taken.keys(), key=lambda key: (changes[key], key))[:-CHANGES_MAX]:
+            del changes[key]
+        return UserHistory(taken, self.had_named_users or other.had_named_users, changes)
+
+    def last_change(self, key: bytes) -> LastChange:
+        return self.changes.get(key, LastChange())
+
+    def with_command(self, before: Mapping[bytes, bytes], after: Mapping[bytes, bytes], wall_ms: int) -> UserHistory:
+        """Notes the entries in which a command may have taken something away."""
+        changes = {
+            kind + name: LastChange(wall_ms, is_command=True)
+            for name, _ in before.items() ^ after.items()
+            for kind in _restricted_kinds(before.get(name), after.get(name))
+        }
+        return self.merged_with(UserHistory(changes=changes))
 
     def with_names(self, names: Iterable[bytes]) -> UserHistory:
         return replace(self, had_named_users=self.had_named_users or any(name != DEFAULT for name in names))
@@ -54,6 +78,7 @@ class FileEdit(Struct, frozen=True, array_like=True):
     record: bytes  # the user as the files describe it
     replaces: tuple[bytes, ...]  # the digests that this node had before
     known_number: int  # if the history has the digest with a higher number, another node was first
+    wall_ms: int = 0  # when the file was written; 0 for a removal
 
 
 class LocalUserState(Struct, frozen=True):
@@ -63,6 +88,7 @@ class LocalUserState(Struct, frozen=True):
     seen: dict[bytes, bytes] = {}  # each entry's digest at the previous start
     seen_at: dict[bytes, int] = {}  # each entry's last number in the history when it last changed here
     users_file_digest: bytes = ABSENT
+    default_line_digest: bytes = ABSENT  # see ConfiguredUsers
     pending: tuple[FileEdit, ...] = ()  # in effect here, but not yet committed by the cluster
     is_joining: bool = False  # the node has joined, and has not read its files yet
     awaits_users: bool = False  # the member that admitted it was too old to send the users
@@ -80,6 +106,9 @@ def note_files(state: LocalUserState, files: ConfiguredUsers, is_open: bool) -> 
     current = {key: entry.digest for key, entry in files.entries.items()}
     # A start without a setting is no order, and neither is the next start with it.
     has_new_users_file = files.users_file_digest != ABSENT and not files.keeps_users_file
+    default_line_digest = files.default_line_digest if has_new_users_file else state.default_line_digest
+    if not files.has_password_file and default_line_digest == state.default_line_digest:
+        current.pop(PASSWORDS + DEFAULT, None)
     kept = state.seen.keys() & {PASSWORDS + DEFAULT} if has_new_users_file else state.seen.keys()
     current = {key: state.seen[key] for key in kept} | current
     pending, seen_at = {edit.key: edit for edit in state.pending}, dict(state.seen_at)
@@ -90,11 +119,13 @@ def note_files(state: LocalUserState, files: ConfiguredUsers, is_open: bool) -> 
         seen_at[key] = state.history.last_number(key)
         if _may_act(state, files, key, is_open):
             replaces = (*(pending[key].replaces if key in pending else ()), before)
-            record, number = (files.entries[key].record, state.seen_at.get(key, 0)) if digest else (b"", seen_at[key])
-            pending[key] = FileEdit(key, digest, record, replaces, number)
+            entry = files.entries.get(key, FileEntry(ABSENT, b""))
+            number = state.seen_at.get(key, 0) if digest else seen_at[key]
+            pending[key] = FileEdit(key, digest, entry.record, replaces, number, entry.wall_ms)
     # Rules go first, because they create the user.
     edits = tuple(sorted(pending.values(), key=lambda edit: not edit.key.startswith(RULES)))
-    return LocalUserState(state.history, current, seen_at, files.users_file_digest or state.users_file_digest, edits)
+    users_file_digest = files.users_file_digest or state.users_file_digest
+    return LocalUserState(state.history, current, seen_at, users_file_digest, default_line_digest, edits)
 
 
 def _may_act(state: LocalUserState, files: ConfiguredUsers, key: bytes, is_open: bool) -> bool:
@@ -107,15 +138,19 @@ def _may_act(state: LocalUserState, files: ConfiguredUsers, key: bytes, is_open:
 
 def apply_edits(users: Mapping[bytes, bytes], history: UserHistory, edits: Iterable[FileEdit]) -> EditedUsers:
     """Applies the edits that the cluster has not taken yet."""
-    edited, taken = dict(users), {}
-    applied = tuple(edit for edit in edits if _is_due(edit, history.taken.get(edit.key, {})))
+    edited, taken, changes = dict(users), {}, {}
+    applied = tuple(edit for edit in edits if _is_due(edit, history))
     for edit in applied:
-        _apply_edit(edited, edit)
+        _apply_edit(edited, edit, is_new=ABSENT in edit.replaces or edit.key not in history.taken)
         taken[edit.key] = {edit.digest: history.last_number(edit.key) + 1}
-    return EditedUsers(edited, history.merged_with(UserHistory(taken)).with_names(edited), applied)
+        changes[edit.key] = LastChange(edit.wall_ms)
+    return EditedUsers(edited, history.merged_with(UserHistory(taken, changes=changes)).with_names(edited), applied)
 
 
-def _is_due(edit: FileEdit, taken: Mapping[bytes, int]) -> bool:
+def _is_due(edit: FileEdit, history: UserHistory) -> bool:
+    if edit.digest != ABSENT and edit.wall_ms < history.last_change(edit.key).wall_ms:
+        return False
+    taken = history.taken.get(edit.key, {})
     if edit.digest not in taken:
         return True
     last = max(taken, key=lambda digest: (taken[digest], digest))
@@ -125,16 +160,30 @@ def _is_due(edit: FileEdit, taken: Mapping[bytes, int]) -> bool:
     return last in edit.replaces or edit.digest == ABSENT
 
 
-def _apply_edit(users: dict[bytes, bytes], edit: FileEdit) -> None:
+def _apply_edit(users: dict[bytes, bytes], edit: FileEdit, is_new: bool) -> None:
     kind, name = edit.key[:1], edit.key[1:]
     if edit.digest == ABSENT:
         if kind == RULES and name != DEFAULT:
             users.pop(name, None)
+    elif name in users and kind == RULES:
+        users[name] = _with_fields_of(edit.record, users[name], (*FIELDS[ENABLED], *FIELDS[PASSWORDS]))
     elif name in users:
-        rules, passwords = (edit.record, users[name]) if kind == RULES else (users[name], edit.record)
-        users[name] = _with_passwords_of(rules, passwords)
-    elif kind == RULES or name == DEFAULT:  # a new password does not bring a deleted user back
+        users[name] = _with_fields_of(users[name], edit.record, FIELDS[kind])
+    elif (kind == RULES and is_new) or name == DEFAULT:  # an edited line does not bring a deleted user back
         users[name] = edit.record
+
+
+def _restricted_kinds(before: bytes | None, after: bytes | None) -> set[bytes]:
+    """Returns the kinds of entries in which a user may have lost something. None stands for no record."""
+    if before is None or after is None:
+        return {RULES, *FIELDS}
+    old, new = (msgspec.msgpack.decode(record)[1] for record in (before, after))
+    has_lost = {
+        ENABLED: old[ENABLED_FIELD] > new[ENABLED_FIELD],
+        PASSWORDS: old[NOPASS_FIELD] > new[NOPASS_FIELD] or not {*old[PASSWORDS_FIELD]} <= {*new[PASSWORDS_FIELD]},
+        RULES: old[RIGHTS_FIELD:] != new[RIGHTS_FIELD:],
+    }
+    return {kind for kind, is_lost in has_lost.items() if is_lost}
 
 
 def has_no_password(record: bytes | None) -> bool:
@@ -146,8 +195,8 @@ def _split_record(record: bytes) -> tuple[int, list[Raw]]:
     return msgspec.msgpack.decode(record, type=tuple[int, list[Raw]])
 
 
-def _with_passwords_of(record: bytes, other: bytes) -> bytes:
+def _with_fields_of(record: bytes, other: bytes, positions: Iterable[int]) -> bytes:
     (form, fields), (_, other_fields) = _split_record(record), _split_record(other)
-    for position in (NOPASS_FIELD, PASSWORDS_FIELD):
+    for position in positions:
         fields[position] = other_fields[position]
     return msgspec.msgpack.encode((form, fields))

@@ -1,7 +1,7 @@
 """Messages about users between control and workers, over their rings. Data only.
 
 Invariant: a user's record is bytes that workers make and read (workers/acl); control orders, stores and hands out
-versions of the whole set, and knows only where a record has its passwords. A version grows by one with each change.
+versions of the whole set, and knows only a record's main parts. A version grows by one with each change.
 """
 
 from typing import Final
@@ -25,6 +25,7 @@ DEFAULT: Final = b"default"
 # The key of an entry in the configuration's files is one of these, followed by the user's name.
 RULES: Final = b"r"
 PASSWORDS: Final = b"p"
+ENABLED: Final = b"e"
 
 
 class ChangeUsers(Struct, frozen=True, array_like=True):
@@ -33,13 +34,15 @@ class ChangeUsers(Struct, frozen=True, array_like=True):
     expected: int
     puts: list[tuple[bytes, bytes]] = []
     drops: list[bytes] = []
+    wall_ms: int = 0
 
 
 class FileEntry(Struct, frozen=True, array_like=True):
-    """A user's rules or passwords in a file. `record` is the whole user."""
+    """A user's rules, passwords, or `on` or `off` in a file. `record` is the whole user."""
 
     digest: bytes
     record: bytes
+    wall_ms: int = 0  # when the file last changed on this host
 
 
 class ConfiguredUsers(Struct, frozen=True, array_like=True):
@@ -49,6 +52,7 @@ class ConfiguredUsers(Struct, frozen=True, array_like=True):
     users_file_digest: bytes = b""
     keeps_users_file: bool = False  # that file is as before, so its entries are left out
     has_password_file: bool = False
+    default_line_digest: bytes = b""  # of the passwords that users_file gives `default`, even if password_file wins
 
 
 class UsersUpdate(Struct, frozen=True, array_like=True):

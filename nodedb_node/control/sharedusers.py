@@ -85,7 +85,7 @@ class SharedUsers:
         elif change.expected != self.workers.version:
             reply(ReplaceDocumentReply(False))
         else:
-            self._commit(users, "command", reply)
+            self._commit(users, "command", reply, change.wall_ms)
 
     def adopt_source_users(self, users: dict[bytes, bytes], ended: Callable[[str], None]) -> None:
         """Replaces all users by the source cluster's, and calls `ended` with the error, or "". If the source has no
@@ -96,9 +96,10 @@ class SharedUsers:
         else:
             self._commit(users, "source", lambda how: ended("" if how.done else how.why or "a race"))
 
-    def _commit(self, users: dict[bytes, bytes], origin: str, ended: Ended) -> None:
+    def _commit(self, users: dict[bytes, bytes], origin: str, ended: Ended, wall_ms: int = 0) -> None:
         """Makes `users`, which derive from those in effect here, the truth."""
         history = files.apply_edits({}, self._state.history, self._state.pending).history.with_names(users)
+        history = history.with_command(self.workers.users, users, wall_ms) if wall_ms else history
         if self._store_error:  # the users in effect are older than the document, which must not be overwritten
             ended(ReplaceDocumentReply(False, self._store_error))
         elif self.is_member:
@@ -136,6 +137,11 @@ class SharedUsers:
         self._store(edited.users, state, "file")
         self._is_current = False
         _warn_of_old_entries(before, configured, edited.applied)
+        if before.adopts_users_file and configured.users_file_digest:
+            listed = {key[1:] for key in configured.entries}
+            if unlisted := [*map(_printable, sorted(users.keys() - listed - {DEFAULT}))]:
+                advice = "if you have removed them from that file, run ACL DELUSER"
+                log.warning("these users are not in users_file", users=unlisted[:NAMES_LOGGED_MAX], advice=advice)
 
     # ---- the cluster ----
 
@@ -216,17 +222,19 @@ class SharedUsers:
 
 def _warn_of_old_entries(before: LocalUserState, configured: ConfiguredUsers, applied: tuple[FileEdit, ...]) -> None:
     """Warns of each new entry in the files that has no effect, or that brings back what it has replaced."""
-    keys, ignored = {edit.key for edit in applied}, set[str]()
+    keys, ignored, restored = {edit.key for edit in applied}, set[str](), set[str]()
     for key, entry in configured.entries.items():
         taken, user = before.history.taken.get(key, {}), _printable(key[1:])
         if entry.digest == before.seen.get(key) or taken.get(entry.digest) == before.history.last_number(key):
             continue
         if key not in keys:
             ignored.add(user)
-        elif entry.digest in taken:
-            log.warning("a file has brought back earlier rules or passwords", user=user)
+        elif entry.digest in taken or before.history.last_change(key).is_command:
+            restored.add(user)
         elif before.adopts_users_file:
             log.warning("password_file is the only password of default; later starts apply it only if it has changed")
+    for user in sorted(restored):
+        log.warning("a file has replaced what a command had set, or gone back to an earlier line", user=user)
     if ignored:
         advice = "compare them with ACL LIST; to apply a line, edit it and restart"
         log.warning("the files' users were not applied", users=sorted(ignored)[:NAMES_LOGGED_MAX], advice=advice)

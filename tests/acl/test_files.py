@@ -56,6 +56,48 @@ def test_new_rules_keep_a_rotated_password_and_a_new_password_revives_nobody(clu
     assert b"bob" not in cluster.records
 
 
+def test_new_rules_revive_and_enable_nobody_but_a_changed_switch_acts(cluster):
+    cluster.start(users_file="user ann on >one ~a\nuser bob on >one ~a")
+    cluster.set_user(b"ann", b"off")
+    del cluster.records[b"bob"]
+    for switch, is_enabled in ("on", False), ("off", False), ("on", True):
+        cluster.start(users_file=f"user ann {switch} >one ~b\nuser bob {switch} >one ~b")
+        assert user.decode(cluster.records[b"ann"]).enabled == is_enabled and b"bob" not in cluster.records
+
+
+@pytest.mark.parametrize("other_line", ["", "user ann on >one"])
+def test_a_line_that_password_file_has_overridden_acts_only_if_it_changes(cluster, other_line):
+    cluster.start(users_file="user default on nopass +@all", password_file="one")
+    cluster.start(users_file=f"user default on nopass +@all\n{other_line}")
+    assert cluster.has(b"default", b"one")
+    cluster.start(users_file="user default on >two +@all")
+    assert cluster.has(b"default", b"two")
+
+
+def test_a_file_that_is_older_than_a_command_does_not_undo_it(cluster, monkeypatch):
+    def command(wall_ms, change):
+        before = dict(cluster.records)
+        change()
+        cluster.history = cluster.history.with_command(before, cluster.records, wall_ms)
+
+    def start(written_ms, node=1, **texts):
+        monkeypatch.setattr(initial, "_changed_ms", lambda _: written_ms)
+        cluster.start(node, **texts)
+
+    for node in 1, 2:
+        start(1, node, password_file="one", users_file="user ann on >one ~a")
+    cluster.records[b"temporary"] = user.encode(user.User(b"temporary"))
+    command(3, lambda: cluster.records.pop(b"temporary"))
+    command(3, lambda: cluster.set_user(b"default", b"resetpass", b">three"))
+    command(3, lambda: cluster.set_user(b"ann", b"resetpass", b">three"))
+    start(2, password_file="stolen", users_file="user ann off >stolen ~a\nuser temporary on >one")
+    assert cluster.has(b"default", b"three") and cluster.has(b"ann", b"three") and b"temporary" not in cluster.records
+    assert not user.decode(cluster.records[b"ann"]).enabled, "no command has changed that"
+    start(5, password_file="five")
+    start(4, node=2, password_file="four")
+    assert cluster.has(b"default", b"five")
+
+
 def test_a_line_without_passwords_does_not_open_default(cluster):
     cluster.start(password_file="one")
     cluster.start(users_file="user default on +@all")

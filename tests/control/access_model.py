@@ -216,7 +216,7 @@ class Model:
             old, new = before.get((name, kind)), now.get((name, kind))
             if old != new and new not in self.taken:
                 self.open_edits[node].append(Edit(name, kind, old, new, node.knowledge.entries is not None))
-                if new and kind == "rules":  # it also creates a deleted user again
+                if new and kind == "rules" and old not in self.taken:  # a new line creates a deleted user again
                     self._grant(name, new, ON, LOGIN, now.get((name, "password")))
                 elif new:
                     self._grant(name, new)

@@ -234,7 +234,7 @@ class AccessControl:
                 raise NodeError(
                     Kind.OVERLOAD, retry_ms=100, what="too many passwords are waiting to be hashed"
                 ) from None
-            change = messages.ChangeUsers(version, [(user.name, encode(user)) for user in puts], drops)
+            change = messages.ChangeUsers(version, [(user.name, encode(user)) for user in puts], drops, wall_ms())
             answer = await self._call_control_process(messages.CHANGE, change)
             if answer is None:
                 raise NodeError(Kind.UNKNOWN)

@@ -10,9 +10,10 @@ import os
 from collections.abc import Callable
 
 import msgspec
+from msgspec.structs import replace
 
 from nodedb_node import log
-from nodedb_node.acl.messages import PASSWORDS, RULES, ConfiguredUsers, FileEntry
+from nodedb_node.acl.messages import ENABLED, PASSWORDS, RULES, ConfiguredUsers, FileEntry
 from nodedb_node.config import ClientsSection
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.spelling import as_utf8
@@ -20,6 +21,7 @@ from workers.acl import rules
 from workers.acl.user import DEFAULT, User, default_user, encode
 
 FILE_BYTES_MAX = 16 << 20
+FILE_CLOCK_LAG_MS = 10  # files get the time of the kernel's last tick
 
 # Returns a hasher whose salt depends only on the cluster and on the argument.
 SaltedHasher = Callable[[bytes], rules.Hasher]
@@ -35,20 +37,31 @@ def read_configured_users(clients: ClientsSection, known_digest: bytes, hasher_f
         digest, is_known = known_digest, True
     elif clients.users_file:
         text = _read_text_file(clients.users_file)
-        digest = _digest(hasher_for(b"users file").hash(text), bool(password))
+        digest = _digest(hasher_for(b"users file").hash(text))
         is_known = digest == known_digest
         if not is_known:
-            entries = _parse_users_file(text, clients.users_file, hasher_for)
+            changed_ms = _changed_ms(clients.users_file)
+            parsed = _parse_users_file(text, clients.users_file, hasher_for)
+            entries = {key: replace(entry, wall_ms=changed_ms) for key, entry in parsed.items()}
+    default_line_digest = entries[PASSWORDS + DEFAULT].digest if PASSWORDS + DEFAULT in entries else b""
     if password:
         user = rules.apply_rules(default_user(), [b">" + password], hasher_for(DEFAULT))
-        entries[PASSWORDS + DEFAULT] = _passwords_entry(user)
-    return ConfiguredUsers(entries, digest, keeps_users_file=is_known, has_password_file=bool(password))
+        entries[PASSWORDS + DEFAULT] = replace(_passwords_entry(user), wall_ms=_changed_ms(clients.password_file))
+    return ConfiguredUsers(entries, digest, is_known, bool(password), default_line_digest)
 
 
 def read_password(clients: ClientsSection) -> bytes:
     """Returns the password in password_file, or b"" if there is no such setting. Raises StartError."""
     path = clients.password_file
     return _read_first_line(_read_text_file(path), path) if path else b""
+
+
+def _changed_ms(path: str) -> int:
+    """Uses the time of the inode, because copies and images keep or reset that of the content. Raises StartError."""
+    try:
+        return os.stat(path).st_ctime_ns // 1_000_000 + FILE_CLOCK_LAG_MS
+    except OSError as error:
+        raise StartError(ExitCode.CONFIG, f"{path} cannot be read: {error.strerror}") from error
 
 
 def _digest(*parts: object) -> bytes:
@@ -84,7 +97,10 @@ def _parse_users_file(text: bytes, file: str, hasher_for: SaltedHasher) -> dict[
             ) from error
         # The words are digested, because a record also depends on the commands that a version has.
         others = [word for word in words if not rules.is_password_rule(word)]
-        entries[RULES + name] = FileEntry(_digest(others), encode(user))
+        rights = [word for word in others if word.lower() not in (b"on", b"off")]
+        entries[RULES + name] = FileEntry(_digest(rights), encode(user))
+        if name != DEFAULT or len(rights) < len(others):
+            entries[ENABLED + name] = FileEntry(_digest(user.enabled), encode(user))
         if name != DEFAULT or len(others) < len(words) or not user.nopass:  # silence does not open `default`
             entries[PASSWORDS + name] = _passwords_entry(user)
     return entries
