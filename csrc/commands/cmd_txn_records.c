@@ -13,8 +13,8 @@
 #include <stdlib.h>
 
 #include "commands/cmd_util.h"
+#include "store/table_usage.h"
 
-#define RECORD_NAME_BYTES 26
 #define PART_BYTES 8388608u /* a page may be no larger than a client's value */
 
 typedef struct record_entry {
@@ -167,12 +167,12 @@ static void cmd_nd_slice(nd_cmd *c) { nd_reply_error(c->reply, ERR_SYNTAX); }
 
 /* ---- commit records ---- */
 
-static nd_arg chunk_page_name(const nd_tx *tx, uint32_t number, uint8_t name[RECORD_NAME_BYTES])
+static nd_arg chunk_page_name(const nd_tx *tx, uint32_t number, uint8_t name[ND_RECORD_NAME_BYTES])
 {
-    memcpy(name, "order/", 6);
+    memcpy(name, ND_RECORD_PREFIX, 6);
     memcpy(name + 6, tx, ND_TX_BYTES);
     memcpy(name + 6 + ND_TX_BYTES, &number, 4);
-    return (nd_arg){name, RECORD_NAME_BYTES};
+    return (nd_arg){name, ND_RECORD_NAME_BYTES};
 }
 
 /* Reads the list of commit records into a new array with room for one more. Returns their number, or < 0. */
@@ -251,7 +251,7 @@ static void cmd_nd_commit_record(nd_cmd *c)
     nd_tx tx;
     record_entry *records = NULL;
     uint64_t epoch = 0;
-    uint8_t name[RECORD_NAME_BYTES];
+    uint8_t name[ND_RECORD_NAME_BYTES];
     const nd_arg *bytes = &c->argv[2];
     if (!parse_tx_arg(c, &tx))
         return;
@@ -277,7 +277,7 @@ static void cmd_nd_settled(nd_cmd *c)
     nd_tx tx;
     record_entry *records = NULL;
     uint64_t epoch;
-    uint8_t name[RECORD_NAME_BYTES];
+    uint8_t name[ND_RECORD_NAME_BYTES];
     if (!parse_tx_arg(c, &tx))
         return;
     int n = read_records(c->store, &epoch, &records);
@@ -318,7 +318,7 @@ int nd_list_commit_records(nd_store *s, uint64_t *epoch, nd_tx **out)
 
 uint8_t *nd_read_commit_record(nd_store *s, const nd_tx *tx, uint64_t *len, int *failed)
 {
-    uint8_t name[RECORD_NAME_BYTES], *all = NULL;
+    uint8_t name[ND_RECORD_NAME_BYTES], *all = NULL;
     nd_row row;
     int found = 1;
     *len = 0;
@@ -353,7 +353,7 @@ int nd_visit_txn_record_pages(nd_store *s, uint32_t vshard, nd_page_fn fn, void 
     int n = rc < 0 ? rc : read_records(s, &epoch, &records);
     for (int i = 0; i < n && rc >= 0; i++)
         for (uint32_t at = 0; rc >= 0 && at < records[i].len; at += PART_BYTES) {
-            uint8_t name[RECORD_NAME_BYTES];
+            uint8_t name[ND_RECORD_NAME_BYTES];
             nd_arg part = chunk_page_name(&records[i].tx, at / PART_BYTES, name);
             rc = fn(ctx, &part);
         }

@@ -1,7 +1,8 @@
 /* table_usage.h: how much of a vShard belongs to SQL tables, which flushes and eviction leave alone.
  *
  * The store does not know which tables exist, so it counts all keys with their two prefixes. The pages of such a key have
- * ND_TABLE_PAGES in their names, if it got them at ND_LEVEL_SPARED_TABLES or later.
+ * ND_TABLE_PAGES in their names, if it got them at ND_LEVEL_SPARED_TABLES or later. The bytes also include the commit
+ * records of distributed transactions, since one can hold 16 MiB of rows for a moment.
  *
  * Versions before 0.11.0 did not store the counts. A vShard's are then unknown until the scrub has read it.
  */
@@ -13,6 +14,8 @@
 
 #define ND_TABLE_PREFIX_BYTES 10
 #define ND_TABLE_PAGES 0x10000000u /* a flag in the command's number, of which the names of pages are made */
+#define ND_RECORD_PREFIX "order/"  /* of a commit record's pages (commands/cmd_txn_records.c) */
+#define ND_RECORD_NAME_BYTES 26
 
 /* Whether a key begins with "sql:table:" or "sql:index:". */
 static inline bool nd_has_table_prefix(const nd_arg *key)

@@ -135,6 +135,7 @@ def test_tables_do_not_displace_other_keys_before_or_after_a_restart(node, sql, 
     for batch in range(40):  # the rows, their pages and the index's pages each exceed what the sessions leave
         texts = f"'{batch} ' || n || repeat('x', 400), repeat('x', n % 2 * 1000)"
         sql.execute(f"INSERT INTO t (code, body) SELECT {texts} FROM generate_series(1, 50) AS n")
+    sql.execute("INSERT INTO t (body) SELECT repeat('x', 1000) FROM generate_series(1, 2000)")  # a large commit record
     add_sessions(10)
     assert len(other_keys(keys)) == 200
     node.stop()
