@@ -220,14 +220,14 @@ def test_a_user_sees_its_own_keys_and_leaves_nothing_behind(node, tab):
 @contextmanager
 def proxy_that_cuts(port, word):
     """Forwards to a port, but closes a connection in place of the reply to a request with this word, once."""
-    has_cut = threading.Event()
+    has_cut, is_closed = threading.Event(), threading.Event()
 
     class Forwarder(socketserver.BaseRequestHandler):
         def handle(self):
             with socket.create_connection(("127.0.0.1", port)) as upstream:
                 ends, cuts = {self.request: upstream, upstream: self.request}, False
                 while data := (ready := select.select(ends, [], [])[0][0]).recv(65536):
-                    if cuts and ready is upstream:
+                    if is_closed.is_set() or (cuts and ready is upstream):  # the browser keeps spare connections
                         has_cut.set()
                         return
                     cuts |= word in data and not has_cut.is_set()
@@ -239,6 +239,7 @@ def proxy_that_cuts(port, word):
         try:
             yield server.server_address[1]
         finally:
+            is_closed.set()
             server.shutdown()
 
 
