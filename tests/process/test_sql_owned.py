@@ -811,8 +811,8 @@ def test_a_dump_cannot_overlook_a_table_and_keeps_its_enums(node, client, keys):
         client.execute(PARENT)
         assert rows(dumper, listing) == [("t",)]
         dumper.execute(begin)
-        (_,), (others,) = rows(dumper, listing)
-        assert state(dumper, f'LOCK TABLE public."{others}" IN ACCESS SHARE MODE') == "42501"
+        assert {("p",), ("t",)} <= {*rows(dumper, listing)}
+        assert state(dumper, "LOCK TABLE public.p IN ACCESS SHARE MODE") == "42501"
     client.execute("DROP TABLE t; DROP TYPE plan")
 
 

@@ -31,7 +31,6 @@ from workers.engines.sql.session.known_settings import NEUTRAL_VALUES, WITHOUT_E
 from workers.engines.sql.session.large_writes import LargeWrites
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import (
-    UNREADABLE,
     CommitMode,
     SessionBackend,
     SessionState,
@@ -241,12 +240,12 @@ class Session(SessionState):
 
     async def tables(self, names: frozenset[str] | None = None) -> dict[str, pa.Schema]:
         """Returns the tables that the user may read. A read-only transaction above READ COMMITTED may be a dump,
-        which must not pass for complete, so there UNREADABLE stands for all others."""
+        which must not pass for complete, so there the others are listed too, without columns."""
         self.locks.begin_statement(self.timeout_ms)
         visible = await self._definitions.retry_after_concurrent_ddl(partial(self.visible_tables, names))
         tables = sorted(visible.tables, key=lambda table: table.name)
         may_be_dump = self.snapshot_use is not SnapshotUse.NEVER and self.transaction.is_isolated
-        others = {UNREADABLE: pa.schema([])} if may_be_dump and visible.hidden and names is None else {}
+        others = dict.fromkeys(sorted(visible.hidden), pa.schema([])) if may_be_dump and names is None else {}
         return others | {
             one.name: arrow_schema_for_table(one).with_metadata({DEFINITION: msgpack.encode(one)}) for one in tables
         }

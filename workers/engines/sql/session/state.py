@@ -36,7 +36,6 @@ from workers.engines.sql.wire import DUCKDB, Denied, MayWrite, Visible, Way
 from workers.engines.sql.write.constraints import check_foreign_keys
 from workers.engines.sql.write.sequence_calls import SequenceFunctions
 
-UNREADABLE = "tables that this user may not read"  # the one name under which a dump's catalog lists them
 CheckResult = Callable[[pa.Table], object]  # raises SqlError for rows that cannot be sent to the client
 
 
@@ -199,9 +198,6 @@ class SessionState:
             visible = await self._check_tables_unclaimed(await self.node.may_write(asked))
         if visible.hidden:
             raise SqlError("42501", f"permission denied for table {name}", "", name, *verbs)
-        if not visible.tables and name == UNREADABLE:
-            hint = "give the user the right to read them, or choose tables with --table"
-            raise SqlError("42501", f"permission denied: the database has {UNREADABLE}", hint)
         if not visible.tables:
             raise SqlError("42P01", f'relation "{name}" does not exist')
         if not (table := visible.tables[0]).is_table and needs_rows:
