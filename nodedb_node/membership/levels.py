@@ -47,6 +47,7 @@ PROMETHEUS = 13
 # These wait until an upgrade from the last release is finished.
 JSON_ARRAY_REPLIES = 15  # searches in DIALECT 3 return all values of a path: csrc/commands/cmd_search.c
 SPARED_TABLES = 15  # flushes and eviction leave the rows of SQL tables alone: csrc/store/table_usage.h
+SQL_RULES = 15  # defaults, checks and generated columns record their rules: workers/engines/sql/schema/table.py
 
 
 def format_nodes(numbers: Sequence[int]) -> str:

@@ -299,7 +299,7 @@ def test_data_of_version_0_10_opens_whole_and_goes_on(tmp_path: Path, source: st
         assert run("SQL", "CHECK TABLE orders")[1:] == []
 
 
-@pytest.mark.parametrize("version", ["0.6", "0.7", "0.8", "0.9"])
+@pytest.mark.parametrize("version", ["0.6", "0.7", "0.8", "0.9", "0.10"])
 def test_stored_defaults_and_checks_give_what_they_gave(tmp_path: Path, version: str) -> None:
     """tests/sql/stored_expressions.py made the tables."""
     unpack(f"expressions-{version}", tmp_path)

@@ -10,6 +10,7 @@ from functools import partial
 import pyarrow as pa
 from msgspec import structs
 
+from nodedb_node.membership import levels
 from nodedb_node.native.clients import PAUSE_NONE
 from workers.engines.sql.ddl.definitions import SchemaDraft
 from workers.engines.sql.deadlines import Watchdog
@@ -196,6 +197,9 @@ class Process:
 
     async def latest_definitions(self, names, block=None):
         return [table for table in self.cluster.tables if names is None or table.name in names]
+
+    async def apply_level(self):
+        return levels.OWN
 
     async def visible_tables(self, user, names, block):
         return Visible(await self.latest_definitions(names), [])

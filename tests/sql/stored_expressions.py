@@ -41,7 +41,18 @@ def accepted_columns(client, is_before_binder):
                 default = USES.get(found.ftype(0), "{}").format(call)
                 check = f"({call}) = {quote_literal(found.get_value(0, 0).decode())}"
                 if client.execute(f"SELECT {default} HAVING count(*) FILTER ({check}) = 1").rowcount:
-                    yield f"text DEFAULT ({default}) CHECK ({check})"
+                    yield f"text DEFAULT ({default})" + f" CHECK ({check})" * holds_as_check(client, check)
+
+
+def holds_as_check(client, condition):
+    """In 0.10.0 some calls had another meaning in a definition than in a query."""
+    client.execute(f"CREATE TABLE probe (n int CHECK ({condition}))")
+    try:
+        return bool(client.execute("INSERT INTO probe VALUES (1)").rowcount)
+    except psycopg.errors.CheckViolation:
+        return False
+    finally:
+        client.execute("DROP TABLE probe")
 
 
 def main(checkout, target):

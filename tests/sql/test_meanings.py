@@ -14,6 +14,7 @@ from workers.engines.sql.database import bind_read_only, connect, fetch_typed_re
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext
 from workers.engines.sql.rewrite.statement import prepare_query
+from workers.engines.sql.schema.table import CURRENT_RULES, FORMER_RULES
 from workers.engines.sql.values.result_types import DECLARED, IN_PRIMARY_KEY
 from workers.engines.sql.values.rows import encode_column
 from workers.engines.sql.wire import Dialect
@@ -24,9 +25,9 @@ PADDED = pa.field("c", pa.string(), metadata={DECLARED: "BPCHAR3"})
 TABLE = pa.table([[1], ["a"]], schema=pa.schema([KEY, PADDED]))
 
 
-def first_row(text: str, is_stored: bool = False, zone: str = "UTC") -> str:
+def first_row(text: str, rules: int = CURRENT_RULES, zone: str = "UTC") -> str:
     """The values as a client gets them, or the SQLSTATE."""
-    context = QueryContext({"t": TABLE.schema}, now=NOW, is_strict=not is_stored)
+    context = QueryContext({"t": TABLE.schema}, now=NOW, rules=rules)
     dialect = Dialect(True, zone)
     with connect(DB, dialect) as cursor:
         cursor.register("t", TABLE)
@@ -95,12 +96,32 @@ def test_a_query_has_postgresql_s_meaning(text: str, wanted: str) -> None:
     assert first_row(text) == wanted
 
 
-@pytest.mark.parametrize(
-    ("text", "wanted"),
-    [("extract(epoch FROM 'infinity'::date)", "None"), ("json_object('{a}', '{1}')", '{"{a}":"{1}"}')],
-)
-def test_what_a_query_may_not_use_still_works_in_a_stored_expression(text: str, wanted: str) -> None:
-    assert (first_row(text), first_row(text, is_stored=True)) == ("0A000", wanted)
+# An expression, its result today, and that in a definition of 0.10.0.
+CORRECTIONS = [
+    ("extract(epoch FROM 'infinity'::date)", "0A000", "None"),
+    ("json_object('{a}', '{1}')", "0A000", '{"{a}":"{1}"}'),
+    ("to_date('69', 'YY')", "2069-01-01", "1969-01-01"),
+    ("age('infinity'::timestamp, '2026-01-01') IS NULL", "22008", "t"),
+    ("age('infinity'::timestamp) IS NULL", "22008", "t"),
+    ("to_char(date '0044-03-15 BC', 'YYYY')", "0A000", "-43"),
+    ("""json_strip_nulls('{"b": 1.50, "a": 1, "n": null}')""", '{"b":1.50,"a":1}', '{"a": 1, "b": 1.50}'),
+    ("pg_typeof('a'::varchar)", "character varying", "text"),
+    ("'[1,]'::json", "22P02", "[1,]"),
+    ("'ab  '::bpchar || '|'", "ab|", "ab  |"),
+    ("concat('a'::char(3), '|')", "a  |", "a|"),
+    ("coalesce(nullif(c, c), 'b') FROM t", "b", "b  "),
+    ("array_to_string(ARRAY[[1, 2], [3, 4]], ',')", "1,2,3,4", "{1,2},{3,4}"),
+    ("4.5e400 > 0", "22003", "t"),
+    ("localtime(3)", "03:04:05.679", "03:04:05.678"),
+    ("'1'::text = 1", "42883", "t"),
+    ("substr(sha256('a'), 1, 8)", "42703", "ca978112"),
+    ("sha256('a') = lower(hex(sha256('a')))", "f", "t"),
+]
+
+
+@pytest.mark.parametrize(("text", "current", "former"), CORRECTIONS)
+def test_a_correction_leaves_old_definitions_their_results(text: str, current: str, former: str) -> None:
+    assert (first_row(text), first_row(text, FORMER_RULES)) == (current, former)
 
 
 @pytest.mark.parametrize(
@@ -118,8 +139,8 @@ def test_duckdb_s_own_forms_keep_their_meaning(text: str, wanted: str) -> None:
     assert first_row(text) == wanted
 
 
-@pytest.mark.parametrize("is_stored", [False, True])
+@pytest.mark.parametrize("rules", [CURRENT_RULES, FORMER_RULES])
 @pytest.mark.parametrize("kind", ["date", "timestamp", "timestamptz"])
 @pytest.mark.parametrize(("zone", "wanted"), [("Asia/Tokyo", "1 mon 1 day"), ("America/Chicago", "1 mon")])
-def test_an_age_counts_from_the_transaction_s_date_in_the_session_s_zone(zone, wanted, kind, is_stored):
-    assert first_row(f"age('2025-12-01'::{kind})", is_stored, zone) == wanted
+def test_an_age_counts_from_the_transaction_s_date_in_the_session_s_zone(zone, wanted, kind, rules):
+    assert first_row(f"age('2025-12-01'::{kind})", rules, zone) == wanted

@@ -64,7 +64,7 @@ def of_postgresql(witness, call):
 
 def of_node(cursor, calls):
     try:
-        query = prepare_query(cursor, f"SELECT {', '.join(calls)}", (), Dialect(True), QueryContext({}, is_strict=True))
+        query = prepare_query(cursor, f"SELECT {', '.join(calls)}", (), Dialect(True), QueryContext({}))
         rows = query.with_client_column_names(fetch_typed_result(cursor.sql(query.text)))
     except (SqlError, duckdb.Error, OSError) as error:
         return (

@@ -48,6 +48,7 @@ from workers.engines.sql.wire import (
     Denied,
     Disconnect,
     DrainSessions,
+    GetApplyLevel,
     GetDefinitions,
     GetPortConfig,
     GetTableStats,
@@ -194,6 +195,9 @@ class Process:
 
     async def latest_definitions(self, names: frozenset[str] | None, block: int | None = None) -> list[Table]:
         return await self._call_worker(GetDefinitions(names, block), list[Table])
+
+    async def apply_level(self) -> int:
+        return await self._call_worker(GetApplyLevel(), int)
 
     async def uncommitted_ddl_changes(self, block: int) -> Changes:
         return await self._call_worker(ListChanges(block), Changes)

@@ -48,6 +48,7 @@ from workers.engines.sql.wire import (
     EndClaims,
     EndSqlClients,
     Gather,
+    GetApplyLevel,
     GetDefinitions,
     GetNodeState,
     GetPortConfig,
@@ -328,6 +329,8 @@ class SqlService:
                 return self._change_catalog(asked)
             case GetDefinitions(names, block):
                 return self._newest_tables(names, block)
+            case GetApplyLevel():
+                return self.sidecar.cluster_apply_level
             case ListChanges(block):
                 return self._list_uncommitted_ddl(block)
             case MayWrite() as asked:

@@ -193,6 +193,10 @@ class ListVisible(Struct, frozen=True, tag="look"):
     block: int = 0  # the DDL transaction whose uncommitted definitions are included
 
 
+class GetApplyLevel(Struct, frozen=True, tag="level"):
+    """Request the apply level that the cluster uses. Reply: the number."""
+
+
 class Visible(Struct, frozen=True, array_like=True):
     """The tables that a user may read, and the names of all others."""
 
@@ -383,6 +387,7 @@ class Series(Struct, frozen=True, tag="series"):
 ToWorker = (
     ListVisible
     | CatalogChange
+    | GetApplyLevel
     | GetDefinitions
     | ListChanges
     | LockCall

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from msgspec import structs
 
 from workers.engines.sql.ddl.computed import check_computed_parts, check_unused_by_expressions, generated_from
+from workers.engines.sql.ddl.constant_times import with_offsets
 from workers.engines.sql.ddl.type_changes import changed_enum_labels, check_enum_labels, conversion_expression
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.ddl import COLUMNS_MAX
@@ -53,6 +54,7 @@ from workers.engines.sql.parse.stored_expressions import (
 from workers.engines.sql.schema.names import name_taken_error, spelling_hint
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import (
+    CURRENT_RULES,
     ENUM,
     INDEX,
     INTEGERS,
@@ -92,7 +94,9 @@ class SequenceCounterChange(NamedTuple):
 class SchemaDraft:
     """A working copy of all definitions, which a statement changes. Methods raise SqlError."""
 
-    def __init__(self, tables: Iterable[Table]) -> None:
+    def __init__(self, tables: Iterable[Table], rules: int = CURRENT_RULES, zone: str = "UTC") -> None:
+        """New expressions record these rules, and their constant times are in this zone."""
+        self._rules, self._zone = rules, zone
         self._before = {table.name.lower(): table for table in tables}
         self._tables = dict(self._before)
         self._used_enums = set[str]()  # used enums count as changed, which locks their labels
@@ -224,6 +228,8 @@ class SchemaDraft:
         self._update_table(Table(wanted.name, 0, wanted.kind, ROWS_PREFIX.format(wanted.name), [], version=1))
         for column in wanted.columns:
             self._add_column(self.require_owned_table(wanted.name), AddColumn(column, []))
+        for column in wanted.columns:
+            self._record_meaning(wanted.name, column.name)
         for one in sorted(wanted.constraints, key=lambda one: (one.purpose == REFERENCE, one.purpose != PRIMARY)):
             self._add_constraint(self.require_owned_table(wanted.name), replace(one, is_valid=True), is_new=True)
         check_computed_parts(self.require_owned_table(wanted.name))
@@ -276,8 +282,12 @@ class SchemaDraft:
                 self._add_constraint(table, action, is_new=False)
             case AddColumn():
                 self._add_column(table, action)
+                if not _find_column(table, action.column.name):
+                    self._record_meaning(name, action.column.name)
             case ChangeColumn():
                 self._change_column(table, action)
+                if "default" in action.fields:
+                    self._record_meaning(name, action.name)
             case ChangeType():
                 self._change_type(table, action)
             case ChangeSequence():
@@ -354,6 +364,15 @@ class SchemaDraft:
             self._rename_column_uses(table, old.name, new.name)
             if old.has_sequence:
                 self._rename_object_uses(ColumnSequence(table, old).name, ColumnSequence(table, new).name)
+
+    def _record_meaning(self, table_name: str, column_name: str) -> None:
+        """Makes a column's new default or generation expression independent of later rules and sessions."""
+        table = self.require_owned_table(table_name)
+        column = _require_column(table, column_name)
+        if column.default or column.expression:
+            field = "default" if column.default else "expression"
+            text = with_offsets(getattr(column, field), column.type, table, self.tables, self._zone)
+            self._put_column(table, column, rules=self._rules, **{field: text})
 
     def _put_column(self, table: Table, column: Column, **fields: Any) -> Table:
         table, column = self.require_owned_table(table.name), structs.replace(column, **fields)
@@ -566,7 +585,8 @@ class SchemaDraft:
                 column.name for column in table.columns if column.name.lower() in referenced_columns(wanted.expression)
             ]
             name = self._choose_constraint_name(table, wanted, used if len(used) == 1 else [])
-            self._update_table(table, checks=[*table.checks, Check(name, wanted.expression, wanted.is_valid)])
+            text = with_offsets(wanted.expression, "BOOLEAN", table, self.tables, self._zone)
+            self._update_table(table, checks=[*table.checks, Check(name, text, wanted.is_valid, self._rules)])
             return
         columns = [_require_column(table, name) for name in wanted.columns]
         names = [column.name for column in columns]

@@ -15,7 +15,7 @@ from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.schema.owned_keys import staging_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
-from workers.engines.sql.schema.table import Table
+from workers.engines.sql.schema.table import CURRENT_RULES, Table
 from workers.engines.sql.values import assignment, storing
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.wire import Dialect
@@ -52,7 +52,8 @@ class TableRebuilder:
         for place, expression in zip(after.column_positions(expressions), expressions.values(), strict=True):
             column = after.columns[place]
             if expression:
-                texts = await evaluate_stored(self._select, before, "USING", expression, rows)
+                rules = CURRENT_RULES if place < len(before.columns) else column.rules  # USING is not stored
+                texts = await evaluate_stored(self._select, before, "USING", expression, rules, rows)
                 texts = assignment.round_plain_numerics(texts, column) if column.expression else texts
             else:
                 texts = [

@@ -48,6 +48,7 @@ from workers.engines.sql.schema.sequences import ColumnSequence, find_sequence
 from workers.engines.sql.schema.table import (
     BUCKETS,
     BUCKETS_MAX,
+    CURRENT_RULES,
     ENUM,
     PRESENCE,
     PRIMARY,
@@ -91,12 +92,13 @@ class SchemaChanger:
         batches: BatchRunner,
         select: Select,
         dialect: Dialect,
+        rules: int,
         settle: Settle,
         drain: LeaseDrain,
         commits_at_once: bool,
     ) -> None:
-        """commits_at_once: the statement is its whole transaction."""
-        self._commits_at_once = commits_at_once
+        """rules: those that new expressions record. commits_at_once: the statement is its whole transaction."""
+        self._rules, self._commits_at_once = rules, commits_at_once
         self._catalog, self._user, self._batches = catalog, user, batches
         self._select, self._dialect, self._settle, self._drain = select, dialect, settle, drain
 
@@ -105,7 +107,8 @@ class SchemaChanger:
         return bool(self._batches.log.block)
 
     async def _load_draft(self) -> SchemaDraft:
-        return SchemaDraft(await retry_transient(partial(self._catalog.latest_definitions, None)))
+        tables = await retry_transient(partial(self._catalog.latest_definitions, None))
+        return SchemaDraft(tables, self._rules, self._dialect.zone)
 
     async def _publish_definitions(self, tables: Sequence[Table]) -> list[Table]:
         """Stores the next versions of these tables at a moment when no transaction writes them, and returns them."""
@@ -422,17 +425,16 @@ class SchemaChanger:
 
     # ---- existing rows ----
 
-    async def _has_matching_row(self, table: Table, text: str) -> bool:
+    async def _has_matching_row(self, table: Table, text: str, rules: int = CURRENT_RULES) -> bool:
         """Whether the table has a row that meets the condition."""
         query = f"SELECT 1 FROM {quote_identifier(table.name)} WHERE {text} LIMIT 1"
-        found = await retry_transient(
-            partial(self._select, query, QueryScope(is_definition=True))
-        )  # the rows may be reloading
+        scope = QueryScope(is_definition=True, rules=rules)
+        found = await retry_transient(partial(self._select, query, scope))  # the rows may be reloading
         return bool(found.num_rows)
 
     async def _evaluate_default(self, table: Table, column: Column) -> str | None:
         found = await per_row.evaluate_per_row(
-            self._select, "DEFAULT", f"({column.default})", QueryScope(is_definition=True)
+            self._select, "DEFAULT", f"({column.default})", QueryScope(is_definition=True, rules=column.rules)
         )
         texts = storing.column_values_as_text(found.column(0))
         if "A_Const" not in parse_expression_tree(column.default):
@@ -448,7 +450,9 @@ class SchemaChanger:
         for name in names:
             if not (find_sequence(tables, name) or find_sequence([table], name)):
                 raise SqlError("42P01", f'sequence "{name}" does not exist')
-        await self._select(f"SELECT ({column.default}) FROM range(0)", QueryScope(is_definition=True))
+        await self._select(
+            f"SELECT ({column.default}) FROM range(0)", QueryScope(is_definition=True, rules=column.rules)
+        )
 
     async def _check_expressions(self, before: Table | None, table: Table) -> None:
         """Refuses defaults and checks that could never be evaluated."""
@@ -456,12 +460,12 @@ class SchemaChanger:
             if column.default and (before is None or column not in before.columns):
                 await self._check_default(table, column)
             if column.expression and before is None:
-                await evaluate_stored(self._select, table, "GENERATED", column.expression, {})
-        if checks := [check for check in table.checks if before is None or check not in before.checks]:
+                await evaluate_stored(self._select, table, "GENERATED", column.expression, column.rules, {})
+        for check in (check for check in table.checks if before is None or check not in before.checks):
             rows = storing.to_arrow(table, {}).drop_columns(table.key_column)
-            condition = " AND ".join(f"({check.expression})" for check in checks)
-            query = f"SELECT 1 FROM {quote_identifier(GIVEN)} AS {quote_identifier(table.name)} WHERE {condition}"
-            await self._select(query, QueryScope(None, {GIVEN: rows}, without=table.name, is_definition=True))
+            source = f"{quote_identifier(GIVEN)} AS {quote_identifier(table.name)}"
+            scope = QueryScope(None, {GIVEN: rows}, without=table.name, is_definition=True, rules=check.rules)
+            await self._select(f"SELECT 1 FROM {source} WHERE ({check.expression})", scope)
 
     async def _prepare_existing_rows(self, before: Table, after: Table) -> tuple[Table, Table]:
         """Refuses a change that the rows violate, and gives them the fields that it needs before it is published."""
@@ -502,7 +506,7 @@ class SchemaChanger:
                 raise SqlError("22001", f'column "{column.name}" has values of more than {column.chars_max} characters')
         for check in table.checks:
             is_new = check.is_valid and check.name not in [one.name for one in before.checks if one.is_valid]
-            if is_new and await self._has_matching_row(table, f"NOT ({check.expression})"):
+            if is_new and await self._has_matching_row(table, f"NOT ({check.expression})", check.rules):
                 message = f'check constraint "{check.name}" of relation "{table.name}" is violated by some row'
                 raise constraints.violation_error("23514", message, table.name, constraint=check.name)
 

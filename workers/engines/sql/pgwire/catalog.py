@@ -120,7 +120,7 @@ class CatalogView(CancellableTask):
                 for name, value in variables.items():
                     cursor.execute(f"SET VARIABLE {name} = {quote_literal(value)}")
                 cursor.execute(SEARCH)
-                context = QueryContext({}, self.catalog.enums, now, is_catalog=True)
+                context = QueryContext({}, self.catalog.enums, now, is_catalog=True, mixes_types=True)
                 prepared = prepare_query(cursor, text, parameters, self._dialect, context)
                 return _format_catalog_arrays(
                     prepared.with_client_column_names(fetch_typed_result(bind_read_only(cursor, prepared.text))),

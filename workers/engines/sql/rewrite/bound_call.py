@@ -32,7 +32,6 @@ class Conversions(Protocol):
 
     binder: Binder
     now: Node  # the constant that tells when the transaction began
-    is_stored: bool  # it is a default or a check, so what an earlier version accepted cannot be refused
     extractions: list[tuple[Node, JsonPath]]  # the documents and paths of the jsonb members that were read so far
 
     def convert(self, value: Node, family: str) -> Node: ...

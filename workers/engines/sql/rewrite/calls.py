@@ -28,7 +28,7 @@ from workers.engines.sql.rewrite.json_semantics import json_operation_node, to_j
 from workers.engines.sql.rewrite.literals import read_string
 from workers.engines.sql.rewrite.numeric_semantics import decimal_size_of_text, decimal_size_of_type, wide_common_type
 from workers.engines.sql.rewrite.rules import RULES, TYPE_TITLE, search_by_pattern
-from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Signature, families_of, resolve
+from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Resolved, Signature, families_of, resolve
 from workers.engines.sql.rewrite.sql_type import (
     BOOLEAN,
     BPCHAR,
@@ -50,7 +50,6 @@ from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 from workers.engines.sql.values.types import VARCHAR
 
 CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
-NATIVE = "native"  # the field for the position of duckdb's own call, in a node that converts its result
 TRIMMED = "trimmed"  # the field that marks a cast to char(n), whose value lacks trailing spaces as a column's does
 IGNORES_DIMENSIONS = ("&&", "@>", "<@", "array_to_string")  # these see only the elements of an array of arrays
 SEES_PADDING = re.compile(r"!?~~.*|regexp_like|similar_to|octet_length|concat.*|format|to_jsonb?|jsonb?_build_.*")
@@ -74,14 +73,18 @@ def _check_json(text: str) -> None:
 class CallRewriter:
     """Rewrites the expressions of one statement whose operands are bound. Methods raise SqlError."""
 
-    def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], now: Node, is_stored: bool) -> None:
+    rules = RULES
+
+    def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], now: Node) -> None:
         self.now = now
-        self.is_stored = is_stored
         self.unprintable: Sequence[str] = ()  # as in Dialect
         self.binder, self._type_of, self._enums = binder, binder.type_of, enums
         self.parameter_types = dict[int, SqlType]()  # what their contexts expect
         self.extractions = list[tuple[Node, JsonPath]]()
-        self._native_calls = list[Node]()
+        self.zoned_locations = set[int]()  # where the text has strings that were read as timestamptz
+
+    def _resolve(self, name: str, kinds: tuple[SqlType, ...]) -> Resolved | None:
+        return resolve(name, kinds)
 
     def read_literal(self, node: Node, kind: SqlType) -> None:
         """Gives a string or a parameter the type that its context expects."""
@@ -90,6 +93,8 @@ class CallRewriter:
         for element in node["children"] if node["type"] == "ARRAY_CONSTRUCTOR" and kind.dimensions else ():
             self.read_literal(element, kind.element if "parameter" in element else UNRESOLVED)
         if is_string_constant(node):
+            if kind.element.family is Family.TIMESTAMPTZ and "query_location" in node:
+                self.zoned_locations.add(node["query_location"])
             replace_node(node, read_string(node, kind))
 
     def read_literals(self, values: Sequence[Node]) -> SqlType:
@@ -103,7 +108,7 @@ class CallRewriter:
         """Reads a string that may become a result. Beside char(n), its type remembers how it was written."""
         length = int(kind.modifiers or 0) if kind.is_padded and not kind.dimensions else 0
         written = None
-        if length and not self.is_stored and is_string_constant(node) and self._type_of(node) == UNTYPED:
+        if length and is_string_constant(node) and self._type_of(node) == UNTYPED:
             written = inspect_constant(node, lambda text: None if len(text) == length else text)
         self.read_literal(node, kind)
         if written is not None:
@@ -138,13 +143,15 @@ class CallRewriter:
         """What duckdb must cast in place of the value."""
         self.read_literal(value, kind)
         own = self._type_of(value)
-        found = own.is_definite and own != kind and resolve(f"::{kind.family}", (own,))
+        found = own.is_definite and own != kind and self._resolve(f"::{kind.family}", (own,))
         return self._implement(found[0], value, [value]) if found and found[0].implementation else value
 
     def rewrite_cast(self, node: Node) -> Node:
         value, target = node["child"], node["type_expr"]
         element = target["children"][0] if target.get("type_name") == "list" else target
         name, own = element.get("type_name", "").lower(), self._type_of(value)
+        if is_string_constant(value) and not value.get("query_location_length"):  # as in timestamptz '…'
+            value |= {field: node[field] for field in node.keys() & {"query_location"}}
         if name in ("decimal", "numeric") and not element["children"]:
             exact = decimal_size_of_type(own.element)
             sizes = DIGITS_MAX, exact.scale if exact else NUMERIC_SCALE
@@ -158,8 +165,8 @@ class CallRewriter:
             return _cast_with_modifiers(
                 text, name, [str(one.get("literal", {}).get("text")) for one in target["children"]]
             )
-        if name == "json" and element is target and own == UNTYPED and not (self.is_stored or node["try_cast"]):
-            inspect_constant(value, _check_json)
+        if name == "json" and element is target and own == UNTYPED and not node["try_cast"]:
+            self._check_json_constant(value)
         if name == "inet":
             return self._cast_to_inet(value, INET if element is target else INET.array)
         if name in self._enums:
@@ -176,9 +183,12 @@ class CallRewriter:
             node = function_call_node("left", node, target["children"][0]) | {BOUND: kind}
         return node | {TYPE_TITLE: VARCHAR.title} if name == "varchar" else node
 
+    def _check_json_constant(self, value: Node) -> None:
+        inspect_constant(value, _check_json)
+
     def _without_padding(self, value: Node) -> Node:
-        """A bpchar loses its trailing spaces when it becomes a text. A stored expression may rely on them."""
-        if self.is_stored or self._type_of(value) != BPCHAR:
+        """A bpchar loses its trailing spaces when it becomes a text."""
+        if self._type_of(value) != BPCHAR:
             return value
         return fill_template("rtrim(x, ' ')", x=dict(value)) | {BOUND: TEXT}
 
@@ -196,15 +206,15 @@ class CallRewriter:
     def rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
         if name == "row" or SEES_PADDING.fullmatch(name):
             self.restore_spaces(arguments, pads=name != "row")
-        for array in arguments if name in IGNORES_DIMENSIONS and not self.is_stored else ():
+        for array in arguments if name in IGNORES_DIMENSIONS else ():
             self._flatten(array)
         kinds, found = tuple(map(self._type_of, arguments)), None
         known = next((kind for kind in kinds if kind != UNTYPED), UNTYPED)
         # Beside an operator, a string is first tried as the other operand's type. Clients subtract intervals, though.
         is_offset = name == "-" and "parameter" in arguments[-1] and known.is_date_or_time
         if node.get("is_operator") and UNTYPED in kinds and not is_offset and known != TEXT:
-            found = resolve(name, (known,) * len(kinds))
-        if not (found := found or resolve(name, kinds)) or any(one["name"] for one in node.get("arguments", ())):
+            found = self._resolve(name, (known,) * len(kinds))
+        if not (found := found or self._resolve(name, kinds)) or any(one["name"] for one in node.get("arguments", ())):
             return node
         signature, families = found
         flags = [one for one, family in zip(arguments, families, strict=True) if family == "flags"]
@@ -219,26 +229,16 @@ class CallRewriter:
             raise SqlError("0A000", f"{name}(inet) is not supported", "use ORDER BY")
         if "same" in families:
             return node | {BOUND: self.unify(arguments).or_text}
-        if "native" not in signature.implementation:
-            return self._implement(signature, node, arguments)
-        self._native_calls.append(dict(node))
-        return {NATIVE: len(self._native_calls) - 1} | self._implement(signature, node, arguments)
+        return self._implement(signature, node, arguments)
 
     def restore_spaces(self, values: Sequence[Node], pads: bool) -> None:
         """Pads the casts to char(n) among some values. In an array or a row, which compare by bytes, a constant only
-        gets its own spaces back. So does any value in a stored expression, which may rely on that."""
+        gets its own spaces back."""
         for cast in (one for one in values if TRIMMED in one):
-            if pads and not self.is_stored:
+            if pads:
                 replace_node(cast, fill_template(f"rpad(x, {cast[BOUND].modifiers}, ' ')", x=cast) | {BOUND: BPCHAR})
-            elif self.is_stored or not find_expressions(cast, "COLUMN_REF"):
+            elif not find_expressions(cast, "COLUMN_REF"):
                 replace_node(cast, arguments_of(cast)[0] | {BOUND: BPCHAR})
-
-    def restore_native_calls(self, values: Sequence[Node]) -> None:
-        """Gives these values the types of duckdb's own functions, which a stored expression may depend on: in
-        substr(sha256('a'), 1, 8), the digest is a text."""
-        for one in values:
-            if NATIVE in one:
-                replace_node(one, self._native_calls[one[NATIVE]])
 
     def convert(self, value: Node, family: str, beside: SqlType = UNRESOLVED) -> Node:
         """A value as an argument of a family. `beside` is the type of another argument."""
@@ -282,7 +282,7 @@ class CallRewriter:
                 node = json_operation_node(operation, *(one if "json" in own else to_json(one) for one, own in pairs))
                 kind = JSON if (kind, self._type_of(arguments[0])) == (JSONB, JSON) else kind
             case [rule] if rule.startswith("@"):
-                found = RULES[rule[1:]](call)
+                found = self.rules[rule[1:]](call)
                 node = expand(found, arguments, node) if isinstance(found, str) else found
             case _ if "regex" in signature.parameters:
                 node = search_by_pattern(implementation or "native", call)

@@ -54,7 +54,7 @@ from workers.engines.sql.rewrite.binder import (
     is_array_of_rows,
 )
 from workers.engines.sql.rewrite.bound_call import expand
-from workers.engines.sql.rewrite.calls import NATIVE, CallRewriter
+from workers.engines.sql.rewrite.calls import CallRewriter
 from workers.engines.sql.rewrite.element_order import ElementOrder
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
@@ -93,6 +93,7 @@ from workers.engines.sql.rewrite.sql_type import (
 )
 from workers.engines.sql.rewrite.using_joins import expand_stars
 from workers.engines.sql.rewrite.volatile_calls import CALL_SITE, merge_copied_calls
+from workers.engines.sql.schema.table import CURRENT_RULES
 from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.values.types import type_named
 
@@ -118,23 +119,26 @@ class QueryContext(NamedTuple):
     tables: Mapping[str, pa.Schema]
     enums: Mapping[str, Sequence[str]] = {}  # their labels, by their names in lower case
     now: datetime | None = None  # when the transaction began
-    is_strict: bool = False  # it refuses mixed types that a default or a check of an earlier version may have
+    rules: int = CURRENT_RULES
     is_catalog: bool = False
     row_keys: Mapping[str, tuple[str, ...]] = {}  # the columns that identify a row, by its table's folded name
     quoted: frozenset[str] = frozenset()  # the names that keep their capitals
     unprintable: Sequence[str] = ()  # as in Dialect
+    mixes_types: bool = False  # it may compare a text with a number or a boolean
 
 
 class Rewriter:
     """Rewrites one statement in place. Methods raise SqlError."""
+
+    call_rewriter = CallRewriter
+    time_rounding = "round_time"  # the function for the precision of current_timestamp(3) and its kin
 
     def __init__(self, cursor: duckdb.DuckDBPyConnection, context: QueryContext, now: Node) -> None:
         """`now` is the constant that tells when the transaction began."""
         self._context, self._binder = context, Binder(cursor, context.tables, context.is_catalog)
         self._type_of = self._binder.type_of
         self._spellings = Spellings(context.quoted)
-        is_stored = not (context.is_strict or context.is_catalog)
-        self.calls = CallRewriter(self._binder, context.enums, now, is_stored)
+        self.calls = self.call_rewriter(self._binder, context.enums, now)
         self.calls.unprintable = context.unprintable
         self._root: Node | None = None
         self._reads_catalog = False
@@ -210,7 +214,7 @@ class Rewriter:
         table_functions.expand_series([*items, *_sort_keys(query)])
         _prefer_aliases_to_rows(query, relations)
         self._bind_parts(query | {"cte_map": None, "from_table": None}, scope.with_relations(relations))
-        if scope.relations and not self.calls.is_stored:
+        if scope.relations:
             _refuse_outer_aggregates(query, relations, scope.relations)
         check_sort_names((name, (source, self._type_of(item))) for name, source, item in sources)
         is_inner = query is not self._root
@@ -338,9 +342,7 @@ class Rewriter:
         if BOUND in node:
             return
         if node["class"] == "CONSTANT":
-            if not self.calls.is_stored:
-                check_constant_range(node)
-            replace_node(node, exact_constant(node))
+            replace_node(node, self._rewrite_constant(node))
             return
         replace_node(node, expand_symmetric(node) or expand_row_comparison(node) or node)
         if node.get("syntax_type") == "LAMBDA_KEYWORD":
@@ -355,6 +357,10 @@ class Rewriter:
             self._has_volatile_calls |= bool(mark)
             self._bind_parts(node, scope)
             replace_node(node, self._rewrite(node) | mark)
+
+    def _rewrite_constant(self, node: Node) -> Node:
+        check_constant_range(node)
+        return exact_constant(node)
 
     def _bind_name(self, node: Node, scope: Scope) -> Node:
         self._spellings.check_column(node, scope.relations)
@@ -412,8 +418,7 @@ class Rewriter:
                 if name in CLOCK_CASTS and not arguments:
                     return self._clock(name)
                 if name in CLOCK_KEYWORDS:
-                    function = "time_with_precision" if self.calls.is_stored else "round_time"
-                    return function_call_node(function, self._clock(name), *arguments)
+                    return function_call_node(self.time_rounding, self._clock(name), *arguments)
                 if len(columns := set_returning_function_columns(node)) == 1:
                     return columns[0]
                 check_ordered_set(node, self._type_of)
@@ -431,22 +436,12 @@ class Rewriter:
             fields = [fold_case(field) for field, _ in self._binder.fields(kind)]
             if name in fields and node["class"] == "FUNCTION" and not resolve(name, (kind,)):
                 return field_of(arguments[0], fields.index(name))  # last(person) is person.last
-        found = self.calls.rewrite_call(dict(node), name, arguments)
-        if self._context.is_strict or not any(NATIVE in one for one in arguments) or self._type_of(found):
-            return found
-        if not all(map(self._type_of, arguments)):  # duckdb may yet accept the call
-            return found
-        self.calls.restore_native_calls(arguments)
-        return self.calls.rewrite_call(node, name, arguments)
+        return self.calls.rewrite_call(dict(node), name, arguments)
 
     def _compare(self, sign: str, operands: list[Node]) -> bool:
         """Returns whether the operands were replaced, as by sort keys. An index can still serve equal enums."""
-        if not self._context.is_strict and {Family.BYTEA, Family.TEXT} <= {
-            self._type_of(one).family for one in operands
-        }:
-            self.calls.restore_native_calls(operands)
         found = sorted({CATEGORIES.get(kind.family, "") for kind in {*map(self._type_of, operands)}} - {""})
-        if len(found) > 1 and self._context.is_strict:
+        if len(found) > 1 and not self._context.mixes_types:
             raise SqlError("42883", f"a {found[0]} cannot be compared with a {found[1]}", "add a cast")
         kind = self.calls.read_literals(operands)
         with_spaces = (BPCHAR, UNTYPED) if kind == BPCHAR else (BPCHAR,)

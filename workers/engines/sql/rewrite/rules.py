@@ -144,12 +144,14 @@ def _format(call: Call) -> Node:
 
 def _type_name(call: Call) -> Node:
     value, kind = call.arguments[0], call.kinds[0]
-    known = type_named((kind if call.rewriter.is_stored else kind.or_text).base)
-    title = known and known.title
-    if not call.rewriter.is_stored:  # a stored expression may rely on the names that it has always got
-        is_untyped = kind == UNTYPED and "literal" in value and not isinstance(value["literal"]["text"], Placeholder)
-        title = "unknown" if is_untyped else value.get(TYPE_TITLE) or title
-    name = string_node(title + "[]" * bool(kind.dimensions)) if title else call.node
+    is_untyped = kind == UNTYPED and "literal" in value and not isinstance(value["literal"]["text"], Placeholder)
+    known = type_named(kind.or_text.base)
+    return name_of_type(call, "unknown" if is_untyped else value.get(TYPE_TITLE) or (known and known.title))
+
+
+def name_of_type(call: Call, title: str | None) -> Node:
+    """The result of pg_typeof. Without a title, duckdb names the type."""
+    name = string_node(title + "[]" * bool(call.kinds[0].dimensions)) if title else call.node
     return cast_to(name, TEXT) | {TYPE_TITLE: "regtype"}
 
 
@@ -229,13 +231,13 @@ def _time_text(_: Call) -> str:
 
 def _parsed_time(call: Call) -> str:
     """A year of two digits lies between 1970 and 2069. duckdb begins with 1969."""
-    if call.rewriter.is_stored or "%y" not in (call.text(1) or "%y"):
+    if "%y" not in (call.text(1) or "%y"):
         return "strptime(x, y)"
     centuries = "(contains(y, '%y') AND year(strptime(x, y)) = 1969)::INTEGER"
     return f"strptime(x, y) + to_years(100 * {centuries})"
 
 
-def _extract(call: Call) -> str:
+def extract_field(call: Call, of_infinity: str = f"error('{INFINITE_FIELD}')") -> str:
     part = (call.text(0) or "epoch").lower()
     if part in FRACTIONS:
         value = f"date_part('us', y)::INTEGER * {FRACTIONS[part]}"
@@ -253,8 +255,8 @@ def _extract(call: Call) -> str:
         value = f"floor(year({local_time})::DOUBLE / 10)::BIGINT"
     if call.name != "extract":
         return f"CASE WHEN isinf(y) THEN y::VARCHAR::DOUBLE ELSE {value} END" if is_unbounded else "native::DOUBLE"
-    if is_unbounded and not call.rewriter.is_stored:
-        value = f"CASE WHEN isinf(y) THEN error('{INFINITE_FIELD}') ELSE {value} END"
+    if is_unbounded:
+        value = f"CASE WHEN isinf(y) THEN {of_infinity} ELSE {value} END"
     has_fraction = part in ("epoch", "julian") and call.kinds[1].family is not Family.DATE
     return f"{value}::DECIMAL({'24, 6' if has_fraction else '18, 0'})"
 
@@ -279,22 +281,26 @@ def _date_trunc(call: Call) -> str:
 
 def _age(call: Call) -> Node:
     checked = f"CASE WHEN isinf(x) OR isinf(y) THEN error('{INFINITE_AGE}') ELSE native END"
-    return expand("native" if call.rewriter.is_stored else checked, call.arguments, call.node)
+    return expand(checked, call.arguments, call.node)
 
 
-def _age_today(call: Call) -> Node:
-    """duckdb would count from its own clock's date, and for a timestamp from that in UTC."""
+def since_today(call: Call) -> Call:
+    """duckdb would count an age from its own clock's date, and for a timestamp from that in UTC."""
     today = fill_template("x::TIMESTAMPTZ::DATE", x=call.rewriter.now)
-    return _age(call._replace(arguments=[today, *call.arguments]))
+    return call._replace(arguments=[today, *call.arguments])
 
 
 def _to_char(call: Call) -> Node:
+    if "yy" in (call.text(1) or "yy").lower():
+        checked = expand(f"CASE WHEN era(x) = 0 THEN error('{EARLY_YEAR}') ELSE x END", call.arguments[:1])
+        call = call._replace(arguments=[checked, call.arguments[1]])
+    return format_time(call)
+
+
+def format_time(call: Call) -> Node:
     """Each field that strftime lacks is a part of its own. A date stands for its start in the session's zone."""
     if call.kinds[0].family is Family.DATE and CLOCK_FIELD.search(call.text(1) or "HH"):
         call = call._replace(arguments=[expand("x::TIMESTAMPTZ", call.arguments[:1]), call.arguments[1]])
-    if not call.rewriter.is_stored and "yy" in (call.text(1) or "yy").lower():
-        checked = expand(f"CASE WHEN era(x) = 0 THEN error('{EARLY_YEAR}') ELSE x END", call.arguments[:1])
-        call = call._replace(arguments=[checked, call.arguments[1]])
     if not (pattern := call.text(1)):
         time, fields = call.arguments
         return expand(
@@ -343,8 +349,8 @@ def _build_json(call: Call) -> Node:
 
 
 def _strip_nulls(call: Call) -> Node:
-    if call.rewriter.is_stored or call.kinds[0] == JSONB:
-        return cast_to(json_operation_node("strip_nulls", *call.arguments), JSON if call.kinds[0] == JSON else JSONB)
+    if call.kinds[0] == JSONB:
+        return cast_to(json_operation_node("strip_nulls", *call.arguments), JSONB)
     return cast_to(json_operation_node("strip_nulls", *call.arguments, keeps_spelling=True), JSON)
 
 
@@ -352,7 +358,7 @@ def _json_object(call: Call) -> Node:
     """duckdb's takes a key and its value, and PostgreSQL's an array of each."""
     pairs = zip(call.arguments, call.kinds, strict=True)
     has_arrays = all(kind.dimensions or inspect_constant(one, is_array_literal) for one, kind in pairs)
-    if has_arrays and not call.rewriter.is_stored:
+    if has_arrays:
         raise SqlError("0A000", "json_object of two arrays is not supported", "use json_build_object")
     return call.node
 
@@ -360,7 +366,7 @@ def _json_object(call: Call) -> Node:
 RULES: dict[str, Callable[[Call], Node | str]] = {
     "add_interval": zoned_arithmetic.add_interval,
     "age": _age,
-    "age_today": _age_today,
+    "age_today": lambda call: _age(since_today(call)),
     "arithmetic": _exact_arithmetic,
     "array_length": _array_length,
     "array_text": _array_text,
@@ -369,7 +375,7 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "contains": json_members.contains,
     "date_trunc": _date_trunc,
     "default": _window_default,
-    "extract": _extract,
+    "extract": extract_field,
     "first_match": _first_match,
     "format": _format,
     "has_key": json_members.has_key,

@@ -65,11 +65,18 @@ class Signature(NamedTuple):
         return [one.rstrip("?.").split("|") for one in given[:count]] if fits else None
 
 
-ALL_SIGNATURES = [
-    Signature(name, parameters.replace(",", "").split(), FAMILY_TYPES.get(result, UNRESOLVED), implementation)
-    for names, parameters, result, implementation in LINE.findall(SIGNATURES.replace("\n    ", " "))
-    for name in names.split()
-]
+Resolved = tuple[Signature, list[str]]  # a line, and the family that it takes each argument as
+
+
+def parse_signatures(table: str) -> list[Signature]:
+    return [
+        Signature(name, parameters.replace(",", "").split(), FAMILY_TYPES.get(result, UNRESOLVED), implementation)
+        for names, parameters, result, implementation in LINE.findall(table.replace("\n    ", " "))
+        for name in names.split()
+    ]
+
+
+ALL_SIGNATURES = parse_signatures(SIGNATURES)
 
 
 def common_type(kinds: Iterable[SqlType]) -> SqlType:
@@ -93,9 +100,13 @@ def families_of(kind: SqlType) -> tuple[str, ...]:
 
 
 @functools.lru_cache(1_024)
-def resolve(name: str, kinds: tuple[SqlType, ...]) -> tuple[Signature, list[str]] | None:
-    """The first line that needs the fewest conversions, and the family that it takes each argument as."""
-    lines = [(one, own) for one in ALL_SIGNATURES if one.name == name and (own := one.families(len(kinds))) is not None]
+def resolve(name: str, kinds: tuple[SqlType, ...]) -> Resolved | None:
+    return resolve_among(ALL_SIGNATURES, name, kinds)
+
+
+def resolve_among(signatures: list[Signature], name: str, kinds: tuple[SqlType, ...]) -> Resolved | None:
+    """The first line that needs the fewest conversions."""
+    lines = [(one, own) for one in signatures if one.name == name and (own := one.families(len(kinds))) is not None]
 
     def choose(kind: SqlType, families: list[str]) -> tuple[float, str]:
         own = families_of(kind)

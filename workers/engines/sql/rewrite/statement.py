@@ -6,6 +6,7 @@ share. A parameter becomes a constant in the syntax tree, so its value is never 
 
 from __future__ import annotations
 
+import bisect
 import itertools
 import json
 import re
@@ -40,6 +41,7 @@ from workers.engines.sql.parse.syntax_tree import (
 )
 from workers.engines.sql.rewrite.binder import UNNAMED
 from workers.engines.sql.rewrite.declared_orders import columns_with_own_order, refuse_orders_as_text
+from workers.engines.sql.rewrite.former_rules import FormerRewriter
 from workers.engines.sql.rewrite.padding import pad_in_result
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
 from workers.engines.sql.rewrite.sql_type import (
@@ -48,6 +50,7 @@ from workers.engines.sql.rewrite.sql_type import (
     SqlType,
 )
 from workers.engines.sql.rewrite.unreached_calls import check_setval_is_reached
+from workers.engines.sql.schema.table import FORMER_RULES
 from workers.engines.sql.values.result_types import DECLARED, LABELS, VARCHARS, with_declared_types
 from workers.engines.sql.wire import Dialect
 
@@ -133,7 +136,7 @@ def prepare_query(
         raise SqlError(*HAS_NUL)
     schemas = [(name, schema.serialize().to_pybytes()) for name, schema in tables.items()]
     nulls = bytes(one is None for one in parameters)
-    key = text, nulls, dialect, context.is_strict, context.is_catalog, *schemas, *context.enums.items()
+    key = text, nulls, dialect, context.rules, context.is_catalog, *schemas, *context.enums.items()
     key += tuple(context.row_keys.items())
     values = [(context.now or datetime.now(UTC)).isoformat(), *(one or "" for one in parameters)]
     for found, template in (variants := _prepared.get(key, [])):
@@ -179,7 +182,7 @@ def _bind_query(
     try:
         (tree, uses), rewriter = (
             _parse_checked(cursor, query),
-            Rewriter(cursor, context, string_node(Placeholder(recorder, 0))),
+            _rewriter_for(context.rules)(cursor, context, string_node(Placeholder(recorder, 0))),
         )
         if may_set_value:
             check_setval_is_reached(tree)
@@ -199,23 +202,38 @@ def _bind_query(
         raise SqlError(*TOO_DEEP) from None
 
 
+def _rewriter_for(rules: int) -> type[Rewriter]:
+    return FormerRewriter if rules == FORMER_RULES else Rewriter
+
+
 def _check_orders(query: str, columns: set[str], context: QueryContext) -> None:
     """Binds a copy of the query as on the PostgreSQL port, only for its types. Raises SqlError."""
     with connect(empty_database(), Dialect(True)) as cursor, suppress(*UNREAD):
-        rewriter = Rewriter(cursor, context._replace(is_strict=False), NULL)
+        rewriter = Rewriter(cursor, context._replace(mixes_types=True), NULL)
         refuse_orders_as_text(_parse_checked(cursor, query)[0], columns, rewriter.bind_statement)
 
 
 def expected_parameter_types(query: str, tables: Mapping[str, pa.Schema]) -> dict[int, SqlType]:
     """The types that their contexts give a query's parameters. An error is reported when the query runs."""
     with connect(empty_database(), Dialect(True)) as cursor:
-        rewriter = Rewriter(cursor, QueryContext(tables), NULL)
+        rewriter = Rewriter(cursor, QueryContext(tables, mixes_types=True), NULL)
         with suppress(SqlError, *UNREAD):
             tree, uses = _parse_checked(cursor, split_explain(for_duckdb_parser(query, True))[1])
             for node in (one for one in uses if one["identifier"].isdecimal()):
                 replace_node(node, NULL | {"parameter": int(node["identifier"])})
             rewriter.bind_statement(tree)
         return rewriter.calls.parameter_types
+
+
+def zoned_strings(query: str, context: QueryContext) -> list[int]:
+    """The places, among a query's strings, of those that it reads as timestamptz. An error is reported when it runs."""
+    with connect(empty_database(), Dialect(True)) as cursor, suppress(SqlError, *UNREAD):
+        query = for_duckdb_parser(query, True)
+        rewriter = Rewriter(cursor, context._replace(mixes_types=True), NULL)
+        rewriter.bind_statement(_parse_checked(cursor, query)[0])
+        ends = [token.end for token in tokens(query) if token.kind == "string"]
+        return sorted({bisect.bisect(ends, start) for start in rewriter.calls.zoned_locations} - {len(ends)})
+    return []
 
 
 def _parse_checked(cursor: duckdb.DuckDBPyConnection, query: str) -> tuple[Node, list[Node]]:

@@ -43,7 +43,7 @@ from workers.engines.sql.rewrite.time_zones import without_zones
 from workers.engines.sql.run.exchange import RowExchange, Take
 from workers.engines.sql.run.peers import LocalProcess, QueryParticipants, SnapshotSizes
 from workers.engines.sql.run.sequence_functions import register_sequence_functions
-from workers.engines.sql.schema.table import Table, enum_labels_by_name
+from workers.engines.sql.schema.table import CURRENT_RULES, Table, enum_labels_by_name
 from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.values.result_types import (
     empty_table,
@@ -105,7 +105,7 @@ class QueryInputs(NamedTuple):
     local: Mapping[str, pa.Table] = {}  # further tables, which only this query sees
     views: Mapping[str, LockedView] = {}
     target: Table | None = None  # an owned table that it also sees as TARGET, with its rows' keys
-    is_strict: bool = False  # not for defaults and checks, which may have been stored under laxer rules
+    rules: int = CURRENT_RULES
 
 
 class QueryRows(NamedTuple):
@@ -199,7 +199,7 @@ class Query:
             row_keys = {fold_case(table.name): _identifying_columns(table) for table in tables}
             row_keys |= dict.fromkeys(map(fold_case, self.inputs.local), ())
             row_keys |= {TARGET: (self.inputs.target.key_column,)} if self.inputs.target else {}
-            context = QueryContext(schemas, enums, self.inputs.now, self.inputs.is_strict, row_keys=row_keys)
+            context = QueryContext(schemas, enums, self.inputs.now, self.inputs.rules, row_keys=row_keys)
             return prepare_query(cursor, self.text, self.inputs.parameters, self._dialect, context)
 
     def _to_client_error(self, error: Exception) -> SqlError:

@@ -43,7 +43,7 @@ def tables_by_name(tables: list[Table]) -> dict[str, Table]:
 def only_adds(before: Table, after: Table) -> bool:
     """Whether a change keeps all that a query by the old definition reads: its columns and its indexes."""
     kept = [
-        structs.replace(new, default=old.default, not_null=old.not_null, comment=old.comment)
+        structs.replace(new, default=old.default, rules=old.rules, not_null=old.not_null, comment=old.comment)
         for old, new in zip(before.columns, after.columns, strict=False)
     ]
     return kept == before.columns and all(one in after.indexes for one in before.indexes) and not after.is_dropped

@@ -13,6 +13,7 @@ from functools import cached_property
 from msgspec import Struct, structs
 
 from nodedb_node._native import lib
+from nodedb_node.membership import levels
 
 Command = tuple[bytes, ...]
 
@@ -36,6 +37,9 @@ INTEGERS = ("SMALLINT", "INTEGER", "BIGINT")
 DIGITS_MAX = 38  # the largest precision of a numeric
 NUMERIC_SCALE = 15  # the scale of a plain numeric; duckdb has no variable scale
 PLAIN_NUMERIC = f"DECIMAL({DIGITS_MAX},{NUMERIC_SCALE})"
+# The rules that give an expression its meaning. A default, a check or a generated column keeps those of its definition.
+CURRENT_RULES = levels.SQL_RULES
+FORMER_RULES = 0  # of an expression that has recorded none: rewrite/former_rules.py
 UNITS = {"s": 6, "ms": 3, "us": 0, "ns": -3}  # the units of Unix times, as powers of ten of a microsecond
 NEEDED_COMMANDS = {
     "hash": {"INSERT": ["hset"], "UPDATE": ["hset", "hdel"], "DELETE": ["del"]},
@@ -75,6 +79,7 @@ class Column(Struct, frozen=True, array_like=True):
     is_varchar: bool = False  # declared as varchar without a length, which only the catalog shows
     precision: int | None = None  # the declared digits of fractional seconds
     expression: str = ""  # of GENERATED ALWAYS AS (…) STORED
+    rules: int = FORMER_RULES  # of `default` or `expression`
 
     @property
     def is_array(self) -> bool:
@@ -168,6 +173,7 @@ class Check(Struct, frozen=True, omit_defaults=True):
     name: str
     expression: str
     is_valid: bool = True  # false: writes obey it, but the older rows have not been checked
+    rules: int = FORMER_RULES
 
 
 class ForeignKey(Struct, frozen=True, omit_defaults=True):
@@ -231,6 +237,12 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
         """The names of those that are NOT VALID."""
         checks = [check.name for check in self.checks if not check.is_valid]
         return checks + [key.name for key in self.foreign_keys if not key.is_valid]
+
+    @property
+    def parts_with_former_rules(self) -> list[str]:
+        """The names of the columns and checks whose expressions have recorded no rules."""
+        parts: list[Column | Check] = [column for column in self.columns if column.default or column.expression]
+        return [part.name for part in (*parts, *self.checks) if part.rules == FORMER_RULES]
 
     @property
     def with_key_column(self) -> Table:
@@ -304,6 +316,11 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
         parts = [len(name).to_bytes(2, "little") + name for name in map(str.encode, texts)]
         kind = ROW_TYPES[self.kind] | (lib.ND_FEED_PRINTED if self.kind == "json" else 0)
         return struct.pack("<BBH", kind, len(self.field_paths), 1) + b"".join(parts)
+
+
+def rules_at_level(apply_level: int) -> int:
+    """The newest rules that all nodes of a cluster know."""
+    return CURRENT_RULES if apply_level >= CURRENT_RULES else FORMER_RULES
 
 
 def enum_labels_by_name(tables: Iterable[Table]) -> dict[str, tuple[str, ...]]:

@@ -17,8 +17,9 @@ from workers.engines.sql.ddl.schema_changes import SchemaChanger
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import ddl, owned_ddl, postgres
+from workers.engines.sql.rewrite.former_rules import describe_former_parts
 from workers.engines.sql.schema.claims import TableClaimedError
-from workers.engines.sql.schema.table import Table
+from workers.engines.sql.schema.table import Table, rules_at_level
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import CommitMode, SessionState, StatementResult
 from workers.engines.sql.session.writes import Writes
@@ -54,7 +55,8 @@ class Definitions:
         if isinstance(statement, owned_ddl.NamedObjectsStatement) and word in ("CHECK", "REINDEX"):
             problems = await table_statements.check_or_reindex(self, batches, statement)
             if problems is not None:
-                return StatementResult(f"SELECT {problems.num_rows}", problems)
+                table = await self.require_table_access(statement.names[0].lower(), [])
+                return StatementResult(f"SELECT {problems.num_rows}", problems, notice=describe_former_parts(table))
             table = await self.require_table_access(statement.names[0].lower(), ["UPDATE"])
             if not any(one.lacks_order for one in table.indexes):
                 return StatementResult(statement.tag, None)
@@ -123,6 +125,7 @@ class Definitions:
             batches,
             self._select_without_parameters,
             self._state.dialect,
+            rules_at_level(await self._state.node.apply_level()),
             self.prepare_for_ddl,
             LeaseDrain(self._state.locks, check_cancelled, is_concurrent),
             self._state.mode is not CommitMode.DEFERRED,

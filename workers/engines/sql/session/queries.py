@@ -342,7 +342,7 @@ class Queries:
         common = {name: rows for name, rows in self.common.items() if name in names and not scope.is_definition}
         views = {name: view for name, view in self.views.items() if name in names}
         local = {**common, **scope.local}
-        inputs = QueryInputs(parameters, dialect, state.now, local, views, scope.target, not scope.is_definition)
+        inputs = QueryInputs(parameters, dialect, state.now, local, views, scope.target, scope.rules)
         return names | {view.table for view in views.values()}, inputs
 
     async def _plan_query(
@@ -385,7 +385,7 @@ class Queries:
             return None
         with suppress(SqlError, RecursionError):  # the query itself reports an invalid bound
             if (folding := BoundFolding(statement, bound, query.tables())).operands:
-                inputs = QueryInputs(query.inputs.parameters, bound.dialect, query.inputs.now, is_strict=True)
+                inputs = QueryInputs(query.inputs.parameters, bound.dialect, query.inputs.now)
                 bounds = Query(self._state.node.home, Visible([], []), folding.query(), 0, inputs)
                 return folding.folded(await self._run_query(bounds, partial(bounds.run, QueryRows([]))))
         return None

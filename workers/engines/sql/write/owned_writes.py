@@ -37,7 +37,7 @@ from workers.engines.sql.plan.statements import plan_compiled_update
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.run.execute import TARGET
 from workers.engines.sql.schema.sequences import ColumnSequence
-from workers.engines.sql.schema.table import ALWAYS, NUMERIC_SCALE, PLAIN_NUMERIC, ROW_KEY, Column, Index, Table
+from workers.engines.sql.schema.table import ALWAYS, NUMERIC_SCALE, PLAIN_NUMERIC, ROW_KEY, Check, Column, Index, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.transaction import (
     ROWS_MAX,
@@ -180,7 +180,7 @@ class OwnedTableWriter:
             )
             return evaluate_rows(compute, self._bound.frame, [*keyed.items()], len(table.columns))
         return assignment.round_plain_numerics(
-            await evaluate_stored(self._select, table, "GENERATED", column.expression, keyed), column
+            await evaluate_stored(self._select, table, "GENERATED", column.expression, column.rules, keyed), column
         )
 
     async def _check_row_constraints(self, rows: list[Texts]) -> None:
@@ -189,12 +189,12 @@ class OwnedTableWriter:
         constraints.check_not_null(table, rows)
         if not (rows and table.checks):
             return
-        for check in compress(table.checks, await self._failed_check_constraints(rows)):
+        for check in await self._failed_check_constraints(rows):
             message = f'new row for relation "{table.name}" violates check constraint "{check.name}"'
             raise constraints.violation_error("23514", message, table.name, constraint=check.name)
 
-    async def _failed_check_constraints(self, rows: list[Texts]) -> list[bool]:
-        """For each check, whether it is false for a row."""
+    async def _failed_check_constraints(self, rows: list[Texts]) -> list[Check]:
+        """The checks that are false for a row."""
         table, frame = self.table, self._bound.frame
 
         def compile_check_constraints(compiler: Compiler) -> list[Compute]:
@@ -202,15 +202,9 @@ class OwnedTableWriter:
 
         with suppress(UnsupportedByPlan):
             checks = self._bound.compiled_clause(table, "CHECK", compile_check_constraints, table.name.lower())
-            return [
-                False in evaluate_rows(one, frame, [("", row) for row in rows], len(table.columns)) for one in checks
-            ]
-        failures = ", ".join(f"count(*) FILTER (WHERE NOT ({check.expression}))" for check in table.checks)
-        scope = QueryScope(None, {GIVEN: self._to_arrow(rows)}, without=table.name, is_definition=True)
-        found = await self._select(
-            f"SELECT {failures} FROM {quote_identifier(GIVEN)} AS {quote_identifier(table.name)}", scope
-        )
-        return [bool(count[0].as_py()) for count in found.columns]
+            results = (evaluate_rows(one, frame, [("", row) for row in rows], len(table.columns)) for one in checks)
+            return [*compress(table.checks, (False in result for result in results))]
+        return await failed_checks(self._select, table, table.checks, self._to_arrow(rows))
 
     async def default_values(self, column: Column, count: int) -> Texts:
         """Computes `count` default values for a column, which are not yet normalized."""
@@ -222,7 +216,7 @@ class OwnedTableWriter:
             )
             return [compute(self._bound.frame) for _ in range(count)]
         query = f"SELECT ({column.default}) FROM range({count})"
-        found = await self._select(query, QueryScope(is_definition=True))
+        found = await self._select(query, QueryScope(is_definition=True, rules=column.rules))
         return assignment.round_plain_numerics(storing.column_values_as_text(found.column(0)), column)
 
     async def find_rows(self, write: Insert | Update, step: StatementStep) -> None:
@@ -597,14 +591,30 @@ def _compile_generated(column: Column, compiler: Compiler) -> Compute:
     return compiler.compile_assignment(Expression.of_text(column.expression).node, column)
 
 
-async def evaluate_stored(select: Select, table: Table, clause: str, expression: str, rows: dict[str, Texts]) -> Texts:
+async def evaluate_stored(
+    select: Select, table: Table, clause: str, expression: str, rules: int, rows: dict[str, Texts]
+) -> Texts:
     """Has duckdb compute an expression of a definition for each row. Raises SqlError."""
-    scope = QueryScope(None, {GIVEN: storing.to_arrow(table, rows)}, without=table.name, is_definition=True)
+    scope = QueryScope(
+        None, {GIVEN: storing.to_arrow(table, rows)}, without=table.name, is_definition=True, rules=rules
+    )
     source = f"{quote_identifier(GIVEN)} AS {quote_identifier(table.name)}"
     found = await per_row.evaluate_per_row(select, clause, f"({expression})", scope, source, quote_identifier(ROW_KEY))
     if found.shape != (len(rows), 1):
         raise SqlError("0A000", "the expression must give exactly one value for each row")
     return storing.column_values_as_text(found.column(0))
+
+
+async def failed_checks(select: Select, table: Table, checks: list[Check], rows: pa.Table) -> list[Check]:
+    """Has duckdb find the checks that are false for one of the rows. Raises SqlError."""
+    failed = set[Check]()
+    for rules in {check.rules for check in checks}:
+        alike = [check for check in checks if check.rules == rules]
+        counts = ", ".join(f"count(*) FILTER (WHERE NOT ({check.expression}))" for check in alike)
+        query = f"SELECT {counts} FROM {quote_identifier(GIVEN)} AS {quote_identifier(table.name)}"
+        scope = QueryScope(None, {GIVEN: rows}, without=table.name, is_definition=True, rules=rules)
+        failed.update(compress(alike, (count[0].as_py() for count in (await select(query, scope)).columns)))
+    return [check for check in checks if check in failed]
 
 
 def _columns_equal(seen: pa.ChunkedArray, stored: pa.ChunkedArray) -> bool:

@@ -27,7 +27,7 @@ from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import IndexSearch, Search
 from workers.engines.sql.plan.statements import StatementPlan, plan_compiled_update
 from workers.engines.sql.read import prefix_rows
-from workers.engines.sql.schema.table import KEY, Column, Command, Table
+from workers.engines.sql.schema.table import CURRENT_RULES, KEY, Column, Command, Table
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
 from workers.engines.sql.values import documents, storing
 from workers.engines.sql.values.documents import Value
@@ -48,6 +48,7 @@ class QueryScope(NamedTuple):
     target: Table | None = None  # an owned table that it also sees as TARGET, with its rows' keys
     without: str = ""  # a table name that the query uses only as an alias
     is_definition: bool = False  # a default or a check, which has no parameters and uses PostgreSQL's semantics
+    rules: int = CURRENT_RULES  # those that such an expression has recorded
     is_batch: bool = False  # a batch of a store scan, which has its own time limit
     is_for_storage: bool = False  # its texts are stored, so the session's output formats do not apply
 
