@@ -29,6 +29,8 @@ DISABLED_ANALYZE = re.compile(r""""?analy[sz]e"? ['"]?(false|off|0)['"]?""", re.
 SPELLINGS = {"->": "<->", "#>": "@@>", "#>>": "@@>>", "#-": "@@<", "?": "@@=", "?|": "@@|", "?&": "@@&", "#": "@@^"}
 SYMMETRIC = "symmetric bound"  # a call of this name marks the first bound of BETWEEN SYMMETRIC
 QUANTIFIED = "quantified "  # a call of this name, and of an operator, marks the patterns of LIKE ANY and LIKE ALL
+SIMPLE_CASE = "simple case"  # a call of this name has the operand of CASE x WHEN, and then the CASE without it
+COPYING_CALLS_MAX = 2  # NULLIF and CASE x WHEN copy their operand. Around so many of them, it is computed once instead.
 LIKE_SIGNS = ("~~", "!~~", "~~*", "!~~*")
 ROUNDED_TYPES = ("time", "timestamp", "timestamptz")
 
@@ -43,7 +45,7 @@ def for_duckdb_parser(text: str, is_postgres: bool) -> str:
     qualifiers = located if statement.tree else _certain_qualifiers(statement)
     edits = [Edit(tokens[at].start, tokens[at + 2].start, "") for at in qualifiers]
     if is_postgres:
-        edits += [*_respell_nodes(statement), *_respell_tokens(statement)]
+        edits += [*_respell_nodes(statement), *_respell_tokens(statement), *_respell_nested_cases(statement)]
     return apply_edits(statement.text, edits)
 
 
@@ -88,6 +90,23 @@ def _respell_nodes(statement: Statement) -> Iterator[Edit]:
                 yield from _respell_type(statement, kind)
             case {"relname": _, "location": start} if word(index_at(start) - 1) == "ONLY":  # no table has children
                 yield _replace(tokens[index_at(start) - 1], "")
+
+
+def _respell_nested_cases(statement: Statement) -> Iterator[Edit]:
+    """CASE x WHEN … END  ->  "simple case"(x, CASE 0 WHEN … END)"""
+    tokens, word = statement.tokens, statement.keyword_at
+    if statement.text.lower().count("case") <= COPYING_CALLS_MAX:
+        return
+    for case in find_nodes(statement.tree, "CaseExpr"):
+        if sum("arg" in inner for inner in find_nodes(case.get("arg"), "CaseExpr")) >= COPYING_CALLS_MAX:
+            first, when = map(statement.token_index_at, (case["location"], case["args"][0]["CaseWhen"]["location"]))
+            last, depth = when, 1
+            while depth and last + 1 < len(tokens):
+                last += 1
+                depth += 0 if word(last - 1) in (".", "AS") else {"CASE": 1, "END": -1}.get(word(last), 0)
+            yield _replace(tokens[first], f'"{SIMPLE_CASE}"(')
+            yield _replace(tokens[when], ", CASE 0 WHEN")
+            yield _replace(tokens[last], "END)")
 
 
 def _respell_quantified_like(statement: Statement, node: Tree, sign: str) -> Iterator[Edit]:

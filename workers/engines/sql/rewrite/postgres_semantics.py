@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from workers.engines.sql.database import READ_ONLY
 from workers.engines.sql.errors import NOT_BOOLEAN, SqlError
-from workers.engines.sql.parse.duckdb_text import QUANTIFIED
+from workers.engines.sql.parse.duckdb_text import COPYING_CALLS_MAX, QUANTIFIED, SIMPLE_CASE
 from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.syntax_tree import (
     IS_LATERAL,
@@ -57,6 +57,7 @@ from workers.engines.sql.rewrite.bound_call import expand
 from workers.engines.sql.rewrite.calls import CallRewriter
 from workers.engines.sql.rewrite.element_order import ElementOrder
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
+from workers.engines.sql.rewrite.guards import IS_GUARD, LAST_OUTER, guard_arguments, guard_subqueries
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
 from workers.engines.sql.rewrite.late_calls import postpone_calls
 from workers.engines.sql.rewrite.numeric_semantics import (
@@ -92,7 +93,7 @@ from workers.engines.sql.rewrite.sql_type import (
     SqlType,
 )
 from workers.engines.sql.rewrite.using_joins import expand_stars
-from workers.engines.sql.rewrite.volatile_calls import CALL_SITE, merge_copied_calls
+from workers.engines.sql.rewrite.volatile_calls import CALL_SITE, OPERAND, merge_copied_calls, with_operand
 from workers.engines.sql.schema.table import CURRENT_RULES
 from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.values.types import type_named
@@ -143,6 +144,7 @@ class Rewriter:
         self._root: Node | None = None
         self._reads_catalog = False
         self._has_volatile_calls = False
+        self._has_subqueries = False
 
     def bind_statement(self, query: Node) -> Columns:
         """Binds the outermost query. Its client gets rows and bit strings as their text."""
@@ -164,6 +166,9 @@ class Rewriter:
                 unjoin_arrays(select)
                 postpone_calls(select, self._binder)
             ElementOrder(self._binder, self._context.row_keys).keep(query)
+            guard_arguments(query)
+            if self._has_subqueries:
+                guard_subqueries(query)
         return tuple(query[BOUND])
 
     def bind_query(self, query: Node, scope: Scope) -> Columns:
@@ -348,8 +353,15 @@ class Rewriter:
         if node.get("syntax_type") == "LAMBDA_KEYWORD":
             names = tuple((one["column_names"][0], UNRESOLVED) for one in find_expressions(node["lhs"], "COLUMN_REF"))
             scope = scope.with_relations([Relation("", names)])
+        if node["class"] == "SUBQUERY":
+            node[LAST_OUTER] = max((relation.number for relation in scope.relations), default=0)
+            self._has_subqueries = True
+        elif alternatives(node):
+            node[IS_GUARD] = True
         if node.get("subquery_type") == "ANY":
             self._bind_quantified(node, scope)
+        elif called_name(node) == SIMPLE_CASE and [part["class"] for part in arguments_of(node)[1:]] == ["CASE"]:
+            replace_node(node, self._bind_simple_case(node, scope))
         elif node["class"] == "COLUMN_REF":
             replace_node(node, self._bind_name(node, scope))
         else:
@@ -357,6 +369,15 @@ class Rewriter:
             self._has_volatile_calls |= bool(mark)
             self._bind_parts(node, scope)
             replace_node(node, self._rewrite(node) | mark)
+
+    def _bind_simple_case(self, marker: Node, scope: Scope) -> Node:
+        """CASE x WHEN …, whose operand the parser was kept from copying."""
+        operand, case = arguments_of(marker)
+        self._bind_expression(operand, scope)
+        for check in case["case_checks"]:
+            replace_node(check["when_expr"]["left"], OPERAND | {BOUND: self._type_of(operand).or_text})
+        self._bind_expression(case, scope)
+        return with_operand(operand, case) | {BOUND: self._type_of(case)}
 
     def _rewrite_constant(self, node: Node) -> Node:
         check_constant_range(node)
@@ -412,6 +433,10 @@ class Rewriter:
             case {"function_name": "nullif"}:
                 self.calls.read_literals(arguments_of(node))
                 self.calls.widen_beside_reals(arguments_of(node))
+                value, other = arguments_of(node) if len(node["arguments"]) == 2 else ({}, {})
+                if sum(called_name(part) == "nullif" for part in walk_nodes(value)) >= COPYING_CALLS_MAX:
+                    once = with_operand(value, function_call_node("nullif", OPERAND, other))
+                    return once | {BOUND: self._type_of(node)}
             case {"class": "FUNCTION" | "WINDOW"}:
                 name, arguments = node.get(WRITTEN) or node["function_name"].lower(), arguments_of(node)
                 node = renamed_call(node, name) | {"schema": ""} if node.get("schema") == "pg_catalog" else node
@@ -558,7 +583,7 @@ def _default_column_name(node: Node) -> str:
     if node["class"] == "CAST":
         kind = node["type_expr"].get("type_name", "").lower()
         return known.name if (known := type_named(kind)) else str(kind)
-    return "case" if node["class"] == "CASE" else UNNAMED
+    return "case" if node["class"] == "CASE" or called_name(node) == SIMPLE_CASE else UNNAMED
 
 
 def _inherited_name(node: Node) -> str:
@@ -566,6 +591,8 @@ def _inherited_name(node: Node) -> str:
     match node:
         case {"class": "COLUMN_REF", "column_names": [*_, str(name)]}:
             return name.lower() if name.lower() in CLOCKS else name
+        case {"function_name": name, "arguments": [_, case]} if name == SIMPLE_CASE:
+            return _inherited_name(case["expression"])
         case {"class": "FUNCTION" | "WINDOW"} if not node.get("is_operator") and node.get(WRITTEN) in (None, "extract"):
             name = node.get(WRITTEN) or node["function_name"].lower()
             return str(FUNCTION_NAMES.get(name, name))

@@ -30,6 +30,7 @@ from workers.engines.sql.rewrite.functions import MACROS, REGEXP_MACROS
 from workers.engines.sql.rewrite.select_parts import SET_CALLS, called_name, is_aggregate_call
 
 CALL_SITE = "call site"  # the field for a volatile call's position in the statement's text, which its copies share
+OPERAND = column_ref_node("the operand")  # it stands for the value that `with_operand` computes
 
 
 def merge_copied_calls(query: Node) -> None:
@@ -44,12 +45,34 @@ def _merge_copies(node: Node, depth: int = 0) -> Node:
     operand = _repeated_operand(node) if _fits_in_lambda(node) else None
     if operand is None:
         return _map_children(node, lambda child: _merge_copies(child, depth))
-    variable = f"computed once {depth}"
+    shape, variable = _shape(operand), f"computed once {depth}"
+    body, values = _read_from_row(node, variable, operand, lambda part: _has_shape(part, shape))
+    merged = _call_lambda(variable, _merge_copies(body, depth + 1), [_merge_copies(value, depth) for value in values])
+    return merged | {field: node[field] for field in ("alias", BOUND) if field in node}
+
+
+def with_operand(operand: Node, expression: Node) -> Node:
+    """Computes the operand once, for all places of OPERAND in the expression."""
+
+    def is_operand(part: Node) -> bool:
+        return bool(part.get("column_names") == OPERAND["column_names"])
+
+    return _call_lambda("computed operand", *_read_from_row(expression, "computed operand", operand, is_operand))
+
+
+def _call_lambda(variable: str, body: Node, values: list[Node]) -> Node:
+    row = function_call_node("row", *(value | {"alias": ""} for value in values))
+    return fill_template(f'list_transform([x], lambda "{variable}": y)[1]', x=row, y=body)
+
+
+def _read_from_row(
+    node: Node, variable: str, operand: Node, is_copy: Callable[[Node], bool]
+) -> tuple[Node, list[Node]]:
+    """The body of a lambda, and the fields of its row: the operand, and all that a lambda cannot contain."""
     values = [operand]
-    shape = _shape(operand)
 
     def read_from_variable(part: Node) -> Node:
-        if _has_shape(part, shape):
+        if is_copy(part):
             place = 0
         elif _fits_in_lambda(part):
             return _map_children(part, read_from_variable)
@@ -58,10 +81,7 @@ def _merge_copies(node: Node, depth: int = 0) -> Node:
             values.append(part)
         return field_of(column_ref_node(variable), place) | {"alias": part.get("alias", "")}
 
-    body = _merge_copies(_map_children(node, read_from_variable), depth + 1)
-    row = function_call_node("row", *(_merge_copies(value, depth) | {"alias": ""} for value in values))
-    merged = fill_template(f'list_transform([x], lambda "{variable}": y)[1]', x=row, y=body)
-    return merged | {field: node[field] for field in ("alias", BOUND) if field in node}
+    return _map_children(node, read_from_variable), values
 
 
 def _repeated_operand(node: Node) -> Node | None:
