@@ -21,6 +21,7 @@ SEND_BYTES, RECEIVE_BYTES = 1 << 18, 1 << 16
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0  # the first and the longest pause between retries
 TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")  # as redis-py names them in a URL
 TLS_OPTIONS = (*TLS_FILES, "ssl_check_hostname")
+SLOT_ORDER = (b"CLIENT", b"ORDER", b"SLOT")
 
 T = TypeVar("T")
 
@@ -174,6 +175,11 @@ class Connection:
         if isinstance(reply, ErrorReply):
             raise Refused(str(reply))
         return reply
+
+    def use_slot_order(self) -> None:
+        """Lets writes to different slots overtake each other, and keeps the connection when one fails. A server that
+        lacks the command refuses it, which does no harm."""
+        self.values([SLOT_ORDER])
 
     def values(self, commands: Sequence[Sequence[Any]]) -> list[Any]:
         """Sends a pipeline. Each reply is bytes, an integer, None, an ErrorReply or a list of these."""

@@ -74,12 +74,13 @@ class ClientsSection(Struct, frozen=True):
         bool, describe_setting("flag", "The shared port answers as a single Redis, and refuses CLUSTER commands.")
     ] = False
     pipeline_order: Annotated[
-        Literal["default", "strict"],
+        Literal["strict", "slot", "default"],
         describe_setting(
             "choice",
-            "Which writes wait for their connection's earlier writes: pushes, deletes and the like, or all of them.",
+            'Whether a write waits for all earlier writes of its connection, or only for those in its slot. "default" '
+            'means "strict".',
         ),
-    ] = "default"
+    ] = "strict"
     connections_max: Annotated[
         int,
         Meta(ge=1, le=1_000_000),

@@ -456,7 +456,7 @@ class Worker:
             forward_bytes_max=boot.config.ring.overflow_bytes // 2,
             gather_bytes_max=memory.gather,
             moved=clients.mode == "moved",
-            strict_order=clients.pipeline_order == "strict",
+            slot_order=clients.pipeline_order == "slot",
             clients_bytes_max=memory.clients,
             admit_bytes_min=max(ADMIT_BYTES // 4, min(ADMIT_BYTES, 4 * ADMIT_BYTES // boot.workers)),
             turn_us=CLIENT_TURN_US,

@@ -25,6 +25,8 @@ typedef struct nd_conn_info {
 /* Returns 0 if the connection is closed. */
 int nd_engine_conn_info(nd_engine *e, uint32_t conn, uint32_t gen, nd_conn_info *out);
 int nd_engine_conn_set_modes(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t resp, uint32_t readonly);
+/* Chooses slot order or strict order (turn/pipeline.h) for an idle connection. */
+int nd_engine_conn_set_slot_order(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t slot_order);
 /* cffi:end */
 
 #define SLOTS_MAX 8192      /* commands of one connection in flight; above it the connection is not read */
@@ -33,12 +35,11 @@ int nd_engine_conn_set_modes(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t
 typedef struct slot {
     uint8_t state; /* SLOT_* */
     bool write : 1;
-    bool merged : 1;     /* the reply is that of several operations (conn_hooks.merged) */
-    bool is_alone : 1;   /* the command is small, and no other was in flight when it was admitted */
-    bool is_late : 1;    /* later commands were sent before it (window.c) */
-    bool has_passed : 1; /* it was sent before an operation of the ordered queue, which waits for it (window.c) */
-    uint8_t room : 2;    /* enum reply_room */
-    uint16_t peer;       /* forwarded to worker peer - 1; 0 = here */
+    bool merged : 1;   /* the reply is that of several operations (conn_hooks.merged) */
+    bool is_alone : 1; /* the command is small, and no other was in flight when it was admitted */
+    bool is_late : 1;  /* later commands were sent before it (window.c) */
+    uint8_t room : 2;  /* enum reply_room */
+    uint16_t peer;     /* forwarded to worker peer - 1; 0 = here */
     uint32_t start_ms;
     union {
         uint32_t cost; /* until the reply has come (admission.h) */
@@ -58,11 +59,6 @@ typedef struct slot {
 /* In the last two states, the operation has no deadline yet. It is in the connection's ordered queue, or waits only for its key
  * slot or its run (turn/pipeline.h). */
 enum { SLOT_PENDING = 1, SLOT_READY = 2, SLOT_QUEUED = 3, SLOT_WAITING = 4 };
-
-typedef struct pending_writes { /* the command and the key slot that consecutive plain writes share */
-    const nd_cmdrow *row;       /* NULL if the commands differ */
-    uint32_t key_slot;          /* ND_SLOTS if the slots differ */
-} pending_writes;
 
 typedef struct conn_timing { /* latency.h; the times are those of nd_clock_us, and 0 means none */
     uint64_t ready_us;       /* since when input is known to be in the socket */
@@ -138,12 +134,15 @@ struct conn {
     uint64_t *unacknowledged; /* by worker: reply bytes not yet acknowledged to it (window.c); may be NULL */
     bool acknowledges;        /* some worker's count is large enough to acknowledge */
     uint32_t slots_cap, head, tail;
-    pending_writes pending_writes; /* the writes since `writing` was last 0 */
-    struct pipeline *pipeline;     /* the operations that wait for earlier ones (turn/pipeline.h), or NULL */
-    size_t pipeline_bytes;         /* of those operations */
+    uint32_t written_slot;     /* the key slot of all plain writes since `writing` was last 0, or ND_SLOTS */
+    struct pipeline *pipeline; /* the operations that wait for earlier ones (turn/pipeline.h), or NULL */
+    size_t pipeline_bytes;     /* of those operations */
     input_batching batching;
     uint32_t merge_allowance; /* see turn/pipeline_merge.c; 0 before the first merge */
     bool expects_merge; /* its last pipeline had a write that waited, so the next one queues its first write too */
+    bool slot_order;    /* its plain writes wait only for their own key slot, and go on after a failure */
+    bool has_pipelined; /* it has sent a write before an earlier one was answered */
+    bool lost_write;    /* under strict order, a write has failed, so no later command may start */
     bool interrupted;   /* a command has failed for lack of a worker or leader since `pipeline_bytes` was 0 */
     nd_arg *py_argv;
     uint8_t *py_bytes;
@@ -153,6 +152,7 @@ struct conn {
     uint8_t db;            /* the database of its commands */
     bool asked;            /* Python has already fetched what it could for the current command */
     bool piped;            /* more input follows the current command */
+    bool is_scanned;       /* its input is being dispatched, so `in` may still hold the current command */
     bool named;            /* the keys of the current or kept command have their database prefix already */
     bool sidecar;          /* the client is a sidecar process */
     bool of_graphs;        /* the client is the graph process, which may name the keys of the hidden database */
@@ -241,6 +241,8 @@ slot *conn_reserve_reply_slot(nd_engine *e, conn *c, bool write, uint32_t peer_n
 void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, size_t n);
 bool reply_is_outage_error(const uint8_t *p, size_t n); /* whether it reports a missing worker or leader */
 void conn_reply_text(nd_engine *e, conn *c, const char *error);
+/* The same for a write that is refused in an outage or for overload. Under strict order, that may end the connection. */
+void conn_refuse_write(nd_engine *e, conn *c, const char *error);
 void conn_schedule_flush(nd_engine *e, conn *c);
 /* Sends a pushed message, after the reply that is under way. */
 void conn_send_push_message(nd_engine *e, conn *c, const uint8_t *p, size_t n);

@@ -14,7 +14,8 @@ void conn_reply_moved(nd_engine *e, conn *c, uint32_t slot_number, const nd_rout
     char host[ND_HOST_BYTES], text[MOVED_BYTES];
     const node_address *other = route->state == ND_ROUTE_SERVING ? find_node_address(e, route->node) : NULL;
     if (!other && !route->here) {
-        conn_reply_text(e, c, e->texts[ND_TEXT_CLUSTERDOWN]);
+        const bool only_reads = c->last && (c->last->flags & ND_CMD_READ);
+        (only_reads ? conn_reply_text : conn_refuse_write)(e, c, e->texts[ND_TEXT_CLUSTERDOWN]);
         return;
     }
     if (other) {

@@ -12,9 +12,6 @@
  * The client's worker times out no command while the client is slow to read. The serving worker cannot tell that from
  * other reasons for a full window, so it is told when a write has timed out (TAKEN_TIMED_OUT), and drops it.
  *
- * An operation of the ordered queue waits for the commands that have passed it, so their replies are acknowledged as they
- * arrive. They are small, as such commands return no data.
- *
  * A reply that is built when an entry is applied cannot wait, such as a value that a write returns. Its size is reserved
  * in advance, from the stored value, and the client's next command waits instead.
  */
@@ -76,12 +73,6 @@ void window_acknowledge(nd_engine *e, conn *c)
         queue_acknowledgement(e, w, c, (uint32_t)n, 0);
         c->unacknowledged[w] = 0;
     }
-}
-
-void window_acknowledge_early(nd_engine *e, conn *c, slot *s)
-{
-    window_add_unacknowledged(e, c, s->peer - 1u, s->len);
-    s->peer = 0;
 }
 
 void window_on_client_gone(nd_engine *e, conn *c)

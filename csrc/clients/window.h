@@ -18,7 +18,6 @@
 void window_add_unacknowledged(nd_engine *e, conn *c, uint32_t worker,
                                size_t n);                          /* counts reply bytes to acknowledge to the worker */
 void window_acknowledge(nd_engine *e, conn *c);                    /* call after a send */
-void window_acknowledge_early(nd_engine *e, conn *c, slot *s);     /* for a reply that stays in its slot */
 void window_on_client_gone(nd_engine *e, conn *c);                 /* the client has gone */
 void window_on_timeout(nd_engine *e, const conn *c, uint32_t seq); /* of a command at another worker */
 void window_grant_room(nd_engine *e, const conn *c, uint32_t worker);

@@ -21,8 +21,7 @@
 #define ND_CMD_INTERNAL 32  /* never accepted from a client */
 #define ND_CMD_SIDECAR 64   /* internal: the graph process may send it, also in a transaction */
 #define ND_CMD_DENYOOM 128  /* refused with -NOSPACE / -OVERLOAD when the disk floor or memory limit is reached */
-#define ND_CMD_ORDERED 256  /* a write that waits for its connection's earlier writes (turn/pipeline.h) */
-#define ND_CMD_NO_AUTH 512  /* allowed to everyone, also before authentication: AUTH, HELLO, QUIT, RESET */
+#define ND_CMD_NO_AUTH 512  /* allowed to everyone, also before authentication, such as AUTH and QUIT */
 #define ND_CMD_VARIABLE_ACCESS 1024 /* whether its keys are read, written or both follows from the arguments (acl.c) */
 #define ND_CMD_ONCE 2048            /* wraps another command, whose keys and access rules apply */
 #define ND_CMD_VALUE 4096           /* answers with the whole values of keys that it reads: its reply may be large */

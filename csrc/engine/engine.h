@@ -56,7 +56,7 @@ typedef struct nd_engine_cfg {
     uint64_t admit_bytes_min;   /* the least limit on work in flight (clients/admission.h); 0 = no limit */
     uint64_t clients_bytes_max; /* commands half read and replies not sent, of all clients (budget.h); 0 = no bound */
     uint32_t turn_us;           /* time budget of a connection's turn (clients/turn_time.h); 0 = none */
-    uint32_t strict_order;      /* 1: every write waits for its connection's earlier writes (turn/pipeline.h) */
+    uint32_t slot_order;        /* 1: new connections keep order only within a key slot (turn/pipeline.h) */
     uint32_t moved; /* 1: the shared port answers MOVED for foreign keys, 0: it forwards; worker ports always MOVED */
 } nd_engine_cfg;
 

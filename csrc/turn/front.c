@@ -187,7 +187,7 @@ bool front_wait_for_log_space(nd_engine *e, conn *c)
 {
     if (e->waits.backlog.late) {
         e->m->overload_refusals++;
-        conn_reply_text(e, c, e->texts[ND_TEXT_OVERLOAD]);
+        conn_refuse_write(e, c, e->texts[ND_TEXT_OVERLOAD]);
         return true;
     }
     peer_pause_client(e, e->cfg.self, c);

@@ -117,6 +117,7 @@ static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
     pipeline_free_if_idle(e, c);
     lookahead_begin_read(&e->pipelines->ahead);
     e->clients->served = &self;
+    c->is_scanned = true;
     uint32_t prefetched = 0; /* prefetched commands that are not dispatched yet */
     const uint64_t busy_ns = e->busy_ns;
     while (at < n && (at ? may_dispatch(e, c) : may_process_input(e, c))) {
@@ -154,15 +155,18 @@ static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
             if (monitor_is_active(e))
                 monitor_show_command(e, c, c->scan.argv, c->scan.argc);
         } else if (__builtin_expect(c->scan.refused != NULL, 0)) {
+            c->piped = at + (size_t)used < n;
             if (c->queueing)
                 multi_queue_command(e, c, NULL, NULL, 0);
-            conn_reply_text(e, c, c->scan.refused);
+            const bool lacked_memory = c->scan.refused == e->texts[ND_TEXT_OVERLOAD]; /* so it probably writes */
+            (lacked_memory ? conn_refuse_write : conn_reply_text)(e, c, c->scan.refused);
         }
         at += (size_t)used;
         nd_resp_next(&c->scan);
     }
     e->clients->served = NULL;
     e->rest_n = 0;
+    c->is_scanned = false;
     return c->closing ? n : at;
 }
 

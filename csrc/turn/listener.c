@@ -91,6 +91,7 @@ int nd_engine_adopt_socket(nd_engine *e, int fd, uint32_t kind, uint32_t *idx, u
     if (!c)
         return -EMFILE;
     c->sidecar = kind != ND_ADOPT_CLIENT;
+    c->slot_order |= c->sidecar;
     c->of_graphs = kind == ND_ADOPT_GRAPHS;
     c->of_tables = kind == ND_ADOPT_TABLES;
     if (c->sidecar)

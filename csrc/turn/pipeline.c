@@ -3,6 +3,7 @@
 #include "clients/clients.h"
 #include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/engines/cold_fetch.h"
 #include "groups/rows/key_sets.h"
 #include "turn/front.h"
 #include "turn/pipeline_impl.h"
@@ -27,11 +28,12 @@ static bool returns_data(const nd_engine *e, const command *cmd)
 }
 
 /* Whether merging could change what the command does. It may reach keys that it does not name. And only outside a
- * transaction can a time series command wait for object storage, or VSIM use its index. */
+ * transaction can a time series command wait for object storage or change a rule between vShards, or VSIM use its index. */
 static bool must_not_be_merged(const nd_engine *e, const nd_cmdrow *row)
 {
     const uint32_t reach_further = ND_CMD_INTERNAL | ND_CMD_PATTERNS | ND_CMD_TO_DB;
-    return (row->flags & reach_further) || (row->traits & ND_TRAIT_SERIES) || row == e->vsim_row;
+    const uint32_t alone = ND_TRAIT_CREATES_RULE | ND_TRAIT_DELETES_RULE | (e->colds->used ? ND_TRAIT_SERIES : 0);
+    return (row->flags & reach_further) || (row->traits & alone) || row == e->vsim_row;
 }
 
 static uint32_t command_traits(const nd_engine *e, const command *cmd)
@@ -46,7 +48,7 @@ static uint32_t command_traits(const nd_engine *e, const command *cmd)
     if (must_not_be_merged(e, row))
         return traits | TRAIT_UNMERGED;
     if (needs_workspace(cmd))
-        return traits | TRAIT_SCRIPTS;
+        return traits | (row->traits & ND_TRAIT_SERIES ? TRAIT_UNMERGED : TRAIT_SCRIPTS);
     const bool uses_other_rows =
         (row->flags & ND_CMD_ONCE) || (nd_cmdrow_has_keys(row) && !touches_only_named_keys(row));
     return uses_other_rows ? traits | TRAIT_NO_SCRIPTS : traits;
@@ -73,24 +75,10 @@ static operation *enqueue_ordered_command(nd_engine *e, conn *c, enum operation_
     return o;
 }
 
-/* With one worker, merging takes fewer rounds than passing, and no locks either. */
-static bool allows_overtaking(const nd_engine *e)
+/* Whether the ordered queue, or an operation for all slots, holds back a new plain command. */
+static bool is_behind_ordered_operation(const conn *c)
 {
-    return !e->cfg.strict_order && (e->cfg.workers > 1 || e->shared_n);
-}
-
-/* Whether a plain command may start before the operations of the ordered queue. `q` is its slot's queue, or NULL. */
-static bool may_overtake_queue(const nd_engine *e, const conn *c, const plain_command *plain, const slot_queue *q)
-{
-    const pipeline *p = c->pipeline;
-    if (seq_before(c->head, p->exclusive_end))
-        return false;
-    if (!p->first)
-        return true;
-    /* Large replies would wait in memory for the operations that they passed. */
-    if (!allows_overtaking(e) || (plain->inner->flags & ND_CMD_ORDERED) || returns_data(e, &plain->cmd))
-        return false;
-    return !(q && q->first && q->last->link);
+    return c->pipeline->first || seq_before(c->head, c->pipeline->exclusive_end);
 }
 
 /* Whether a command for a free slot waits for the rest of its read or batch, which may bring more for that slot. */
@@ -119,10 +107,10 @@ bool pipeline_add_plain(nd_engine *e, conn *c, const plain_command *plain, bool 
     pipeline *p = pipeline_of(e, c);
     const slot_queue *q = slot_queue_find(p, plain->key_slot);
     if (is_blocked) {
-        c->expects_merge = c->writing && !allows_overtaking(e);
+        c->expects_merge = c->writing;
         is_blocked = c->writing || pipeline_should_queue(c);
     }
-    if (is_blocked || !may_overtake_queue(e, c, plain, q)) {
+    if (is_blocked || is_behind_ordered_operation(c)) {
         slot_queue_append(e, p, plain->key_slot, enqueue_ordered_command(e, c, OPERATION_PLAIN, cmd, plain->inner));
         return true;
     }
@@ -197,27 +185,11 @@ static void release_parallel_commands(nd_engine *e, conn *c)
 {
     pipeline *p = c->pipeline;
     parallel_step step = {0};
-    for (operation *o; (o = p->first) && seq_before(o->seq, p->settled_end) && parallel_step_add(e, &step, o);) {
+    for (operation *o; (o = p->first) && parallel_step_add(c, &step, o);) {
         operation_leave_ordered_queue(c, o);
         wait_in_slot_queue(c, o);
         slot_queue_update(e, p, o->queue);
     }
-}
-
-static bool is_under_way(const slot *s) { return s->state == SLOT_PENDING || s->state == SLOT_WAITING; }
-
-/* Whether the first operation's turn has come. It also waits for the commands that passed it while its wave was
- * read, so that the operations between them can start together with it. */
-static bool is_ready_to_start(const conn *c, const operation *first)
-{
-    pipeline *p = c->pipeline;
-    if (!seq_before(first->seq, p->wave_end))
-        p->wave_end = c->tail;
-    if (first->seq != c->head)
-        return false;
-    while (p->settled_end != c->tail && !is_under_way(conn_slot_at(c, p->settled_end)))
-        p->settled_end++;
-    return !seq_before(p->settled_end, p->wave_end);
 }
 
 /* Returns false if the operation must wait for room. */
@@ -256,12 +228,10 @@ void pipeline_advance(nd_engine *e, conn *c)
     for (bool has_started = true; has_started;) {
         runs_start_ready(e, c, busy_ns);
         operation *o = p->first;
-        keep_up_with_head(c, &p->settled_end);
-        has_started = o && !p->merged.n && is_ready_to_start(c, o) && pipeline_may_start(e, c, o, busy_ns) &&
+        has_started = o && !p->merged.n && o->seq == c->head && pipeline_may_start(e, c, o, busy_ns) &&
                       start_first_operation(e, c, o);
     }
     keep_up_with_head(c, &p->exclusive_end);
-    keep_up_with_head(c, &p->wave_end);
     keep_up_with_head(c, &p->sent_end);
     budget_update_conn_memory(e, c);
 }

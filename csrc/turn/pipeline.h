@@ -16,11 +16,10 @@
  * - Transactions, scripts and commands on several slots wait for everything before them, and everything later waits for
  *   them.
  * - PUBLISH waits for everything before it.
- * - A write with the flag ORDERED waits for the earlier writes, unless they are all the same command or all in its slot.
- *   Under strict order, every write waits for the earlier ones, unless they are all in its slot.
+ * - A write waits for the earlier writes, unless they are all in its slot. That is strict order. Under slot order, which a
+ *   connection may choose, it does not.
  *
- * Other plain commands may pass that queue's plain commands in other slots. So a pipeline that alternates HSET and SADD
- * takes two rounds and no locks: first all HSETs, then all SADDs.
+ * Nothing passes that queue.
  *
  * Ordered operations that would take many rounds are merged into one transaction (pipeline_merge.c), whose reply is
  * divided among them. If that transaction is refused, they run one by one, so each fails only for its own reasons.
@@ -56,21 +55,6 @@ uint64_t pipelines_resume_due_batches(nd_engine *e);
  * for ALL_SLOTS needs an idle connection, whose input then waits for the reply. */
 dest pipeline_begin_request(nd_engine *e, conn *c, uint32_t key_slot, bool writes);
 
-/* Adds a plain write. `is_first`: there was none. */
-static inline void pending_writes_add(pending_writes *pending, bool is_first, const nd_cmdrow *row, uint32_t key_slot)
-{
-    pending->row = is_first || pending->row == row ? row : NULL;
-    pending->key_slot = is_first || pending->key_slot == key_slot ? key_slot : ALL_SLOTS;
-}
-
-/* Whether a plain write must wait until the pending ones, of which there are some, are answered. */
-static inline bool must_wait_for_pending_writes(const nd_engine *e, const pending_writes *pending, const nd_cmdrow *row,
-                                                uint32_t key_slot)
-{
-    return pending->key_slot != key_slot &&
-           (e->cfg.strict_order || ((row->flags & ND_CMD_ORDERED) && pending->row != row));
-}
-
 typedef struct plain_command {
     command cmd;
     const nd_cmdrow *inner; /* the command that ONCE wraps, or else cmd.row */
@@ -85,10 +69,9 @@ bool pipeline_add_plain(nd_engine *e, conn *c, const plain_command *plain, bool 
 static inline bool pipeline_queue_plain(nd_engine *e, conn *c, const plain_command *plain)
 {
     bool is_blocked = false;
-    if ((plain->cmd.row->flags & ND_CMD_WRITE) && !c->sidecar) {
-        is_blocked = c->writing ? must_wait_for_pending_writes(e, &c->pending_writes, plain->inner, plain->key_slot)
-                                : c->expects_merge;
-        pending_writes_add(&c->pending_writes, !c->writing, plain->inner, plain->key_slot);
+    if ((plain->cmd.row->flags & ND_CMD_WRITE) && !c->slot_order) {
+        c->written_slot = !c->writing || c->written_slot == plain->key_slot ? plain->key_slot : ALL_SLOTS;
+        is_blocked = c->writing ? c->written_slot == ALL_SLOTS : c->expects_merge;
     }
     if (!is_blocked && c->head == c->tail && (plain->is_instant || !(e->rest_n || batching_is_on(&c->batching))))
         return false;

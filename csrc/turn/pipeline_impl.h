@@ -63,8 +63,6 @@ typedef struct pipeline {
     uint32_t busy_slots;
     uint32_t sent_end;      /* no request from this reply slot on has been sent */
     uint32_t exclusive_end; /* no command may pass an unanswered slot before this one */
-    uint32_t wave_end;      /* the operations before this slot start when no command that passed them is unanswered */
-    uint32_t settled_end;   /* all commands before this slot that passed the queue are answered */
     uint32_t batch_first;   /* with `holds_batch`, no command from this slot on may start */
     bool holds_batch;
     merge merged;
@@ -146,14 +144,14 @@ void pipeline_hold_or_start_batch(nd_engine *e, conn *c); /* updates `holds_batc
 /* Ordered operations that can start together without a transaction. Begins as zero. */
 typedef struct parallel_step {
     uint32_t n, writes;
-    bool is_closed; /* the step holds a non-plain operation, so nothing may join it */
-    pending_writes pending;
+    bool is_closed;        /* the step holds a non-plain operation, so nothing may join it */
+    uint32_t written_slot; /* the key slot of its writes, under strict order */
 } parallel_step;
 
 /* Adds the operation to the step. Returns false if it must wait for the step's replies instead. */
-bool parallel_step_add(const nd_engine *e, parallel_step *step, const operation *o);
+bool parallel_step_add(const conn *c, parallel_step *step, const operation *o);
 /* Chooses the operations to merge. The result has n == 0 if merging would save nothing. */
-merge choose_operations_to_merge(const nd_engine *e, const conn *c);
+merge choose_operations_to_merge(nd_engine *e, const conn *c);
 /* Encodes the chosen operations into `commands`, and returns their transaction. */
 txn_request merge_encode_transaction(const nd_engine *e, const conn *c, const merge *m, bytes *commands);
 /* Divides the merged transaction's reply among its operations. Those that must run again stay in the queue. */

@@ -1,14 +1,16 @@
 /* pipeline_merge.c: runs operations of the ordered queue as one transaction, and divides its reply among them (pipeline.h).
  *
  * The transaction is an ordinary one, with the operations' commands in order. If it has scripts, a MULTI command
- * precedes each operation. The run may stop there when it has taken long, and the reply then ends early.
+ * precedes each operation, and it runs before it commits. The run may stop there when it has taken long or its replies are
+ * large, and the reply then ends early.
  *
  * A PUBLISH runs at the client's worker while the reply is divided. It is sent along only if a later operation may
  * publish too, which would overtake it.
  *
  * All replies together must fit output_bytes_max. So only a limited number of operations that return stored data are
  * merged, and that allowance follows the size of the connection's replies. A read whose reply is left out anyway runs
- * again, unless a later operation has written its keys.
+ * again. That is impossible for a write that returns data, and for a read whose key a later operation writes. The
+ * transaction therefore ends before such a write or, if it would be short, runs as if it had scripts.
  */
 #include "engine/disturb.h"
 #include "engine/entry.h"
@@ -19,10 +21,11 @@
 #define DISTRIBUTED_ROUNDS 3 /* most rounds that a distributed transaction takes */
 #define LOCAL_ROUNDS 8       /* a local transaction that saves so many rounds is not extended to a distributed one */
 #define PARALLEL_MAX 64      /* so many operations in a row that add no round are better left out */
+#define LONG_MERGE 16        /* so many operations are worth a transaction of their own */
 #define REPLY_BYTES 4194304  /* the size of a merged reply that the allowance aims at */
 #define FIRST_ALLOWANCE 32
 #define ALLOWANCE_GROWTH 4
-#define WRITE_WEIGHT 8 /* a write counts as so many reads, as it cannot run again */
+#define WRITE_WEIGHT 8 /* a write counts as so many reads, as its value may have to be copied */
 
 /* ---- choosing operations ---- */
 
@@ -50,22 +53,65 @@ static bool vshards_commit_together(const nd_engine *e, uint32_t a, uint32_t b)
                        : nd_routing_table_lookup(e->page, a).here == nd_routing_table_lookup(e->page, b).here;
 }
 
-bool parallel_step_add(const nd_engine *e, parallel_step *step, const operation *o)
+bool parallel_step_add(const conn *c, parallel_step *step, const operation *o)
 {
     const bool is_plain = o->kind == OPERATION_PLAIN;
     if (step->n && (step->is_closed || !is_plain))
         return false;
-    if (is_plain && operation_writes(o)) {
-        if (step->writes && must_wait_for_pending_writes(e, &step->pending, o->inner, o->queue->key_slot))
+    if (is_plain && operation_writes(o) && !c->slot_order) {
+        if (step->writes && step->written_slot != o->queue->key_slot)
             return false;
-        pending_writes_add(&step->pending, step->writes++ == 0, o->inner, o->queue->key_slot);
+        step->written_slot = o->queue->key_slot;
+        step->writes++;
     }
     step->is_closed = !is_plain;
     step->n++;
     return true;
 }
 
-merge choose_operations_to_merge(const nd_engine *e, const conn *c)
+typedef struct returned_keys { /* the keys of the reads that return data */
+    bool is_empty;             /* `hashes` is not initialised then */
+    uint64_t hashes[KEY_HASHES / 64];
+} returned_keys;
+
+static void add_returned_keys(nd_engine *e, returned_keys *keys, const operation *o)
+{
+    command c;
+    if (keys->is_empty)
+        memset(keys->hashes, 0, sizeof keys->hashes);
+    keys->is_empty = false;
+    for (size_t at = 0; next_command(e, &o->request, &at, &c);)
+        for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, n)) != 0; n++)
+            bit_set(keys->hashes, key_hash(&c.argv[k]));
+}
+
+static bool may_write_returned_key(nd_engine *e, const returned_keys *keys, const operation *o)
+{
+    command c;
+    for (size_t at = 0; !keys->is_empty && next_command(e, &o->request, &at, &c);) {
+        if (!(c.row->flags & ND_CMD_WRITE))
+            continue;
+        if (!touches_only_named_keys(c.row))
+            return true;
+        for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, n)) != 0; n++)
+            if (bit_is_set(keys->hashes, key_hash(&c.argv[k])))
+                return true;
+    }
+    return false;
+}
+
+/* Whether, with this operation, a large reply that was left out could not be had again. Call it for each in order. */
+static bool endangers_reply(nd_engine *e, returned_keys *keys, const operation *o)
+{
+    if (!(o->traits & TRAIT_RETURNS_DATA))
+        return operation_writes(o) && may_write_returned_key(e, keys, o);
+    if (o->traits & (TRAIT_WRITES | TRAIT_PUBLISHES))
+        return true;
+    add_returned_keys(e, keys, o);
+    return false;
+}
+
+merge choose_operations_to_merge(nd_engine *e, const conn *c)
 {
     const pipeline *p = c->pipeline;
     const operation *first = p->first;
@@ -74,12 +120,19 @@ merge choose_operations_to_merge(const nd_engine *e, const conn *c)
     uint32_t rounds = 0, last_round = 0, weight = 0; /* rounds: what the operations would take without merging */
     bool is_counted = false;                         /* `rounds` includes `step` */
     size_t size = 0;
+    returned_keys returned;
+    returned.is_empty = true;
     if (!needs_round_trip(e, first))
         return best;
-    for (const operation *o = first; o && seq_before(o->seq, p->settled_end); o = o->next) {
+    for (const operation *o = first; o; o = o->next) {
         const bool is_near =
             o->kind == OPERATION_PUBLISH || vshards_commit_together(e, first->cmd.vshard, o->cmd.vshard);
-        const uint32_t traits = m.traits | o->traits | (is_near ? 0 : TRAIT_DISTRIBUTED);
+        uint32_t traits = m.traits | o->traits | (is_near ? 0 : TRAIT_DISTRIBUTED);
+        if (!(traits & TRAIT_SCRIPTS) && endangers_reply(e, &returned, o)) {
+            if (m.n >= LONG_MERGE)
+                break;
+            traits |= TRAIT_SCRIPTS;
+        }
         size += o->size;
         weight += reply_weight(o);
         if (!may_combine(traits) || m.n == OPERATIONS_MAX || size > PIPELINE_BYTES_MAX ||
@@ -87,9 +140,9 @@ merge choose_operations_to_merge(const nd_engine *e, const conn *c)
             break;
         if (m.n - last_round == PARALLEL_MAX || ((traits & ~m.traits & TRAIT_DISTRIBUTED) && rounds >= LOCAL_ROUNDS))
             break;
-        if (!parallel_step_add(e, &step, o)) {
+        if (!parallel_step_add(c, &step, o)) {
             step = (parallel_step){0};
-            parallel_step_add(e, &step, o);
+            parallel_step_add(c, &step, o);
             is_counted = false;
         }
         if (!is_counted && needs_round_trip(e, o)) {

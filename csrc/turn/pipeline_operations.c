@@ -114,15 +114,15 @@ void operation_fail(nd_engine *e, conn *c, operation *o, const nd_arg *error, bo
         operation_refuse(e, c, o, e->texts[ND_TEXT_TRYAGAIN]);
 }
 
-/* After a command has failed for lack of a worker or leader, strict order forbids all later ones. Otherwise plain commands
- * keep the deadline of their arrival, so that they do not wait out one deadline after another. */
+/* After a lost write, strict order forbids all later commands. After other failures for lack of a worker or leader, plain
+ * commands keep the deadline of their arrival, so that they do not wait out one deadline after another. */
 bool operation_refuse_if_abandoned(nd_engine *e, conn *c, operation *o)
 {
-    if (!c->interrupted)
+    if (!c->interrupted && !c->lost_write)
         return false;
     const uint32_t waited_ms = (uint32_t)(e->now_us / 1000) - conn_slot_at(c, o->seq)->start_ms;
     const bool is_overdue = o->kind == OPERATION_PLAIN && waited_ms >= e->waits.timeouts.command_ms;
-    if (!is_overdue && !(e->cfg.strict_order && c->closing))
+    if (!is_overdue && !c->lost_write)
         return false;
     operation_refuse(e, c, o, INTERRUPTED);
     return true;

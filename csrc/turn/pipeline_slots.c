@@ -134,7 +134,7 @@ static void occupy_slot(conn *c, uint32_t seq, uint32_t key_slot, slot_queue *q)
         mark_busy(p, q, s, seq);
     if (!p)
         return;
-    s->has_passed = p->first && seq_before(p->first->seq, seq);
+    ND_ASSERT(!p->first || !seq_before(p->first->seq, seq));
     s->is_late = seq_before(seq + 1, p->sent_end);
     p->sent_end = s->is_late ? p->sent_end : seq + 1;
 }
@@ -197,7 +197,7 @@ pipeline *pipeline_of(nd_engine *e, conn *c)
     ND_ASSERT(p);
     p->end = &p->first;
     p->ready_end = &p->ready_first;
-    p->exclusive_end = p->wave_end = p->settled_end = c->head;
+    p->exclusive_end = c->head;
     p->sent_end = c->tail;
     if (c->head != c->tail) {
         slot *s = conn_slot_at(c, c->head);

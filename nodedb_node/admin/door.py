@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from nodedb_node.acl.messages import HttpLoginRequest, encode
+from nodedb_node.client import SLOT_ORDER, command
 
 READ_BYTES = 1 << 16
 TRANSIENT_PREFIX = b"TRYAGAIN "  # the prefix of a temporary error
@@ -85,6 +86,8 @@ class WorkerConnector:
         """Like `connect`, but yields a Client for writing samples."""
         reader, writer = await asyncio.open_unix_connection(sock=await self.connect(visit))
         try:
-            yield WorkerClient(reader, writer)
+            client = WorkerClient(reader, writer)
+            await client.run_commands(command(*SLOT_ORDER), 1)
+            yield client
         finally:
             writer.close()

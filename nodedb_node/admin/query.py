@@ -37,7 +37,7 @@ REMEMBERED_IDS = 1000
 UNSUPPORTED = {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR", b"SYNC", b"PSYNC", b"HELLO", b"RESET", b"QUIT"}
 # These change only the connection, which ends with the request.
 CONNECTION_SETTINGS = {b"READONLY"} | {
-    b"CLIENT " + name for name in b"CACHING CAPA NO-EVICT NO-TOUCH REPLY SETINFO SETNAME TRACKING".split()
+    b"CLIENT " + name for name in b"CACHING CAPA NO-EVICT NO-TOUCH ORDER REPLY SETINFO SETNAME TRACKING".split()
 }
 SQL_TRANSACTION_WORDS = ("BEGIN", "START", "SAVEPOINT", "ROLLBACK", "ABORT")
 SQL_PIECE = re.compile(r"[\s;]+|--[^\n\r]*|/\*|(\w+|.)")

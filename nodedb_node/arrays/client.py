@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from nodedb_node.arrays.errors import ArrayError, Unavailable, exception_from_reply
 from nodedb_node.async_client import AsyncConnection
-from nodedb_node.client import TLS_OPTIONS, ErrorReply, tls_context_of_url
+from nodedb_node.client import SLOT_ORDER, TLS_OPTIONS, ErrorReply, tls_context_of_url
 from nodedb_node.errors import NOT_APPLIED
 
 Word = bytes | memoryview | str | int
@@ -79,6 +79,7 @@ class Client:
         async with self._connecting:
             if self._connection is None or not self._connection.is_open:
                 self._connection = await self._connect()
+                await self._connection.run_pipeline([SLOT_ORDER])  # the callers are independent of each other
             return self._connection
 
     def close(self) -> None:

@@ -62,6 +62,7 @@ class DumpImporter:
 
     def run(self) -> ImportProgress:
         """Imports the functions and all keys, including streams if enabled. Raises Refused at the first rejection."""
+        self._connection.use_slot_order()
         now_ms = time.time_ns() // 1_000_000
         for entry in iter_dump_entries(self._data):
             if isinstance(entry, bytes):

@@ -106,7 +106,7 @@ class EngineConfig(NamedTuple):
     clients_bytes_max: int = 0  # memory limit for all clients together; 0 = no limit
     admit_bytes_min: int = 0  # the least limit on work in flight; 0 = no limit
     turn_us: int = 0  # time budget of a connection's turn; 0 = none
-    strict_order: bool = False  # every write waits for its connection's earlier writes
+    slot_order: bool = False  # new connections keep order only within a key slot
     bound_splits: Mapping[int, int] = {}  # first vShards by group number; needed with more workers than groups
 
 
@@ -188,7 +188,7 @@ class Engine:
         cfg.connections_max, cfg.deadline_ms = config.connections_max, config.deadline_ms
         cfg.output_bytes_max, cfg.gather_bytes_max = config.output_bytes_max, config.gather_bytes_max
         cfg.query_bytes_max, cfg.moved = config.query_bytes_max, config.moved
-        cfg.strict_order = config.strict_order
+        cfg.slot_order = config.slot_order
         cfg.forward_bytes_max, cfg.admit_bytes_min = config.forward_bytes_max, config.admit_bytes_min
         cfg.clients_bytes_max, cfg.turn_us = config.clients_bytes_max, config.turn_us
         out = ffi.new("nd_engine **")
@@ -549,6 +549,9 @@ class Engine:
 
     def set_connection(self, conn: int, gen: int, resp: int, readonly: bool) -> None:
         lib.nd_engine_conn_set_modes(self.handle, conn, gen, resp, readonly)
+
+    def set_slot_order(self, conn: int, gen: int, slot_order: bool) -> None:
+        lib.nd_engine_conn_set_slot_order(self.handle, conn, gen, slot_order)
 
     def set_max_staleness(self, conn: int, gen: int, stale_ms: int) -> None:
         """Sets the maximum staleness of the connection's reads; 0 allows none."""

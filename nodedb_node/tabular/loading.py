@@ -52,6 +52,7 @@ class RowLoader:
         self.has_sent = False  # a write was sent, and may have been applied
 
     def load(self, rows: Iterable[tuple[str, Row]]) -> None:
+        self._connection.use_slot_order()
         for batch in self._batches(rows):
             self.last_key = batch.keys[-1].decode()
             retry_while_busy(partial(self._write_batch, batch))

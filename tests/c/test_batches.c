@@ -469,7 +469,8 @@ static uint64_t requests_of_read_beside(const char *prefix)
     start();
     SEND(&cs[0], "mget %s %s\nset %s 1\n", near, far, far); /* after a write, the next read needs two passes */
     finish(&cs[0], "*2\r\n$-1\r\n$-1\r\n+OK\r\n");
-    SEND(&cs[1], "set {%s}k 1\nset %s%s 1\n", near2, prefix, near);
+    SEND(&cs[1], "set {%s}k 1\n", near2);
+    SEND(&cs[2], "set %s%s 1\n", prefix, near);
     const uint64_t forwarded = ws[0].engine->m->commands_forwarded, before = ws[1].engine->m->commands_served_for_peers;
     lines(&cs[0], "mget %s %s\n", near, far);
     while (ws[0].engine->m->commands_forwarded == forwarded)

@@ -195,6 +195,32 @@ static void writes_are_refused_while_the_log_is_late(void)
     end_both(ws);
 }
 
+static void strict_order_ends_a_pipeline_at_overload(void)
+{
+    static const char refused[] = "-OVERLOAD retry\r\n";
+    worker ws[WORKERS];
+    start_both(ws);
+    client filler = write_much(&ws[0], 1, LARGE_WRITES);
+    ws[0].engine->cfg.slot_order = false;
+    nd_engine_set_error_text(ws[0].engine, ND_TEXT_OVERLOAD, "OVERLOAD retry");
+    ND_ASSERT(nd_engine_check_timeouts(ws[0].engine, now_us += 5000000) & ND_TURN_MORE);
+    client c = connect_to(&ws[0]);
+    for (uint32_t i = 1; i <= 2; i++) { /* a client that waits for each reply keeps its connection */
+        say(&c, "set", key_in(1), "v", 1);
+        serve_one(&ws[0], &c, i);
+    }
+    c.may_be_closed = true;
+    say(&c, "set", key_in(1), "v", 1);
+    say(&c, "del", key_in(2), NULL, 0);
+    serve_one(&ws[0], &c, 3);
+    listen_only(&ws[0], &c);
+    ND_ASSERT(c.is_closed && c.in_len == 3 * strlen(refused));
+    ND_ASSERT(memcmp(c.in + 2 * strlen(refused), refused, strlen(refused)) == 0);
+    client_end(&c);
+    client_end(&filler);
+    end_both(ws);
+}
+
 /* Rows found expired are found again until their deletes are applied. */
 static void expiry_waits_for_the_log_too(void)
 {
@@ -392,6 +418,7 @@ static void time_does_not_go_back_within_a_pipeline(void)
 
 int main(void)
 {
+    slot_order = true;
     a_busy_group_leaves_the_others_their_turn();
     who_writes_too_much_waits_and_who_reads_does_not();
     who_makes_rows_grow_waits_too();
@@ -399,6 +426,7 @@ int main(void)
     other_workers_clients_fare_no_worse();
     inline_commands_wait_too();
     writes_are_refused_while_the_log_is_late();
+    strict_order_ends_a_pipeline_at_overload();
     expiry_waits_for_the_log_too();
     reads_that_wait_have_a_bound_too();
     who_ends_its_input_gets_every_answer();

@@ -285,6 +285,7 @@ static void a_full_store_postpones_only_the_entries_of_other_leaders(void)
     nd_commit postponed[ND_GROUPS_MAX];
     size_t n;
     lead(&ws[0], group, 1);
+    e->cfg.slot_order = true;
     client c = connect_to(&ws[0]);
     propose(&ws[0], &c, neighbour_of(key), "one", 1, 1);
     propose(&ws[0], &c, key, "two", 2, 1);

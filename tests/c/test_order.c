@@ -73,7 +73,7 @@ static void commands_for_a_busy_slot_form_one_run(scene *s)
     expect(s, ":1\r\n:2\r\n$1\r\n2\r\n:1\r\n:3\r\n");
 }
 
-static void a_busy_slot_holds_back_no_other(scene *s)
+static void a_busy_slot_holds_back_no_other_under_slot_order(scene *s)
 {
     char key[16], text[64];
     propose_text(s, &s->own, "INCR n\r\n", 1);
@@ -151,6 +151,17 @@ static void let_commands_time_out(scene *s)
     nd_engine_set_error_text(s->engine, ND_TEXT_UNKNOWN, "UNKNOWN outcome");
     for (uint32_t ms = 0; ms <= s->engine->cfg.deadline_ms; ms += 100)
         ND_ASSERT(nd_engine_check_timeouts(s->engine, now_us += 100000) >= 0);
+}
+
+static void nothing_follows_a_write_whose_outcome_is_unknown(scene *s)
+{
+    s->own.may_be_closed = true;
+    send_text(s, &s->own, "APPEND n a\r\n");
+    let_commands_time_out(s);
+    say_raw(&s->own, "APPEND n b\r\n");
+    expect(s, "-UNKNOWN outcome\r\n");
+    listen_only(&s->nodes.nodes[0], &s->own);
+    ND_ASSERT(s->own.is_closed);
 }
 
 static void a_run_does_not_overtake_a_write_that_has_timed_out(scene *s)
@@ -245,18 +256,20 @@ int main(void)
 {
     run_test(a_read_is_not_older_than_the_one_before_it);
     run_test(commands_for_a_busy_slot_form_one_run);
-    run_test(a_busy_slot_holds_back_no_other);
     run_test(a_command_on_two_slots_of_a_vshard_waits_for_both);
     run_test(a_read_does_not_see_a_later_write_after_a_handover);
     run_test(a_key_does_not_expire_for_a_read_before_the_write_that_keeps_it);
     run_test(a_transaction_reads_and_writes_at_one_time);
     run_test(the_commands_of_a_refused_run_go_one_by_one);
-    run_test(a_run_whose_outcome_is_unknown_is_not_repeated);
-    run_test(a_run_does_not_overtake_a_write_that_has_timed_out);
-    run_test(a_run_that_has_timed_out_does_not_follow_a_later_write);
     run_test(an_overwritten_write_goes_before_later_commands);
     run_test(an_overwritten_run_goes_before_later_commands);
     run_test(a_failed_handover_keeps_the_order);
     run_test(a_declined_write_stays_before_the_next_one);
+    run_test(nothing_follows_a_write_whose_outcome_is_unknown);
+    slot_order = true;
+    run_test(a_busy_slot_holds_back_no_other_under_slot_order);
+    run_test(a_run_whose_outcome_is_unknown_is_not_repeated);
+    run_test(a_run_does_not_overtake_a_write_that_has_timed_out);
+    run_test(a_run_that_has_timed_out_does_not_follow_a_later_write);
     return 0;
 }

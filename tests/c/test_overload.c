@@ -116,6 +116,7 @@ static void batches_wait_before_raft_would_refuse_them(void)
     gather_bytes_max = 64 << 20;
     start_stopped(ws);
     gather_bytes_max = 32 << 20;
+    ws[0].engine->cfg.slot_order = true;
     client c = connect_to(&ws[0]);
     for (uint32_t i = 0; i < N; i++)
         say(&c, "set", key_beside(keys[0][0], i), value, sizeof value);
@@ -178,6 +179,7 @@ static void start_bulk_loads(worker *ws, client *cs, uint32_t n)
     admit_bytes_min = 10000;
     start_stopped(ws);
     admit_bytes_min = 0;
+    ws[0].engine->cfg.slot_order = true;
     connect_all(ws, cs, n);
     for (uint32_t i = 0; i < n; i++) {
         for (uint32_t k = 0; k < BULK; k++)

@@ -287,6 +287,7 @@ static void a_former_lifes_call(void)
 
 int main(void)
 {
+    slot_order = true;
     order_over_both_workers();
     a_long_pipeline_of_foreign_reads();
     large_replies_cross();

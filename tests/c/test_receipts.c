@@ -404,7 +404,10 @@ static void a_leader_that_has_forgotten_does_not_guess(void (*forget)(void), boo
     submit_request("SET n new GET\r\n");
     forget();
     lead(&c, NEW + 1);
+    one.may_be_closed = true;
     expect(reply);
+    client_end(&one);
+    one = connect_to(&c.nodes[SENDER]);
     ask("APPEND n x\r\n", is_logged ? ":4\r\n" : ":1001\r\n");
     end();
 }

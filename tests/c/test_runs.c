@@ -33,8 +33,11 @@ static void takes_one_round(const char *format, uint32_t n, uint32_t key_count, 
 int main(void)
 {
     for (int is_inline = 0; is_inline < 2; is_inline++) {
-        takes_one_round("SET key:%u %u\r\n", 100, 93, 1, is_inline);
+        slot_order = false;
         takes_one_round("INCR n\r\n", 100, 1, 1, is_inline);
+        takes_one_round("INCR {n}%u\r\n", 100, 93, 1, is_inline);
+        slot_order = true;
+        takes_one_round("SET key:%u %u\r\n", 100, 93, 1, is_inline);
         takes_one_round("INCR key:%u\r\n", 100, 4, 1, is_inline);
         takes_one_round("SADD set:%u a\r\nINCR {set:%u}n\r\n", 20, 20, 2, is_inline);
         takes_one_round("INCR key:%u\r\nSCARD {key:%u}set\r\n", 50, 4, 2, is_inline);

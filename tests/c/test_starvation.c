@@ -76,22 +76,24 @@ static void watches_on_different_keys_of_a_vshard_share_an_append(void)
 static void plain_writes_pass_transactions_that_wait_for_each_other(void)
 {
     worker ws[WORKERS];
-    client cs[BUSY + 1];
+    client cs[BUSY + 2];
     char same_group[64], read_group[64];
     sprintf(same_group, "{%s}plain", keys[0][0]);
     sprintf(read_group, "{%s}plain", keys[0][1]);
     start_stopped(ws);
-    connect_all(ws, cs, BUSY + 1);
+    connect_all(ws, cs, BUSY + 2);
     for (uint32_t i = 0; i < BUSY; i++) {
         for (uint32_t k = 0; k < REPEATS; k++)
             lines(&cs[i], "watch %s %s\nmulti\ndel %s\nexec\n", keys[0][0], keys[0][1], keys[0][0]);
         send_all(ws, &cs[i]);
     }
-    lines(&cs[BUSY], "set %s 1\nset %s 1\n", same_group, read_group);
-    send_all(ws, &cs[BUSY]);
+    for (uint32_t i = 0; i < 2; i++) {
+        lines(&cs[BUSY + i], "set %s 1\n", i ? read_group : same_group);
+        send_all(ws, &cs[BUSY + i]);
+    }
     one_round(ws);
     ND_ASSERT(key_exists(ws, same_group) && key_exists(ws, read_group));
-    end_all(ws, cs, BUSY + 1);
+    end_all(ws, cs, BUSY + 2);
 }
 
 int main(void)

@@ -132,8 +132,8 @@ static void a_read_that_was_passed_is_not_parked_for_ever(void)
     end_both(ws);
 }
 
-/* PUBLISH waits for the write, and for the reads that pass it, whose replies wait for its own. */
-static void commands_that_pass_the_ordered_queue_do_not_fill_the_window(void)
+/* PUBLISH waits for the write, and the reads wait for it. */
+static void commands_behind_the_ordered_queue_do_not_fill_the_window(void)
 {
     worker ws[WORKERS];
     start_with_small_output(ws);
@@ -312,7 +312,10 @@ int main(void)
         runs_with_large_replies(owner, "getdel");
     }
     a_read_that_was_passed_is_not_parked_for_ever();
-    commands_that_pass_the_ordered_queue_do_not_fill_the_window();
+    commands_behind_the_ordered_queue_do_not_fill_the_window();
     a_client_leaves_with_commands_waiting();
+    slot_order = true;
+    a_pipeline_of_writes_that_answer_values(1);
+    runs_with_large_replies(1, "getdel");
     return 0;
 }

@@ -37,10 +37,12 @@ typedef struct client {
     int fd;
     uint8_t *out, *in;
     size_t out_len, sent, in_len, in_cap;
+    bool may_be_closed, is_closed; /* by the worker */
 } client;
 
 static uint64_t now_us = 1000000;
 static uint64_t output_bytes_max = 1ull << 32; /* of workers started from now on */
+static bool slot_order;                        /* likewise; it lets one connection have many writes in flight */
 static uint64_t clients_bytes_max;             /* 0 = no bound */
 static uint32_t turn_us;                       /* 0 = no time budget */
 static uint64_t gather_bytes_max = 32 << 20;
@@ -57,7 +59,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "set", 2, -3, ND_CMD_WRITE, 1, 1, 1, "set") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "mget", 3, -2, ND_CMD_READ | ND_CMD_SPLIT, 1, -1, 1, "mget") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "pttl", 4, 2, ND_CMD_READ, 1, 1, 1, "pttl") == 0);
-    ND_ASSERT(nd_cmdtab_add(t, "getdel", 7, 2, ND_CMD_WRITE | ND_CMD_VALUE, 1, 1, 1, "getdel") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "getdel", 7, 2, ND_CMD_WRITE | ND_CMD_VALUE | ND_CMD_RETURNS, 1, 1, 1, "getdel") == 0);
     nd_cmdtab_set_key_access(t, 1, ND_ACL_READ, ND_ACL_READ);
     nd_cmdtab_set_key_access(t, 7, ND_ACL_READ | ND_ACL_WRITE, ND_ACL_READ | ND_ACL_WRITE);
     ND_ASSERT(nd_cmdtab_add(t, "nd.expire", 48, 3, ND_CMD_WRITE | ND_CMD_INTERNAL, 1, 1, 1, "nd_expire") == 0);
@@ -164,6 +166,7 @@ static inline void worker_start(worker *w, uint32_t number, uint64_t generation)
                          .admit_bytes_min = admit_bytes_min,
                          .clients_bytes_max = clients_bytes_max,
                          .turn_us = turn_us,
+                         .slot_order = slot_order,
                          .forward_bytes_max = OVERFLOW_BYTES / 2};
     ND_ASSERT(nd_store_open(&store, &w->store) == 0);
     for (uint32_t v = number * 512; v < (number + 1) * 512; v++)
@@ -285,7 +288,8 @@ static inline int client_io(client *c)
         c->in_len += (size_t)n;
         moved = 1;
     }
-    ND_ASSERT(n != 0);
+    c->is_closed |= n == 0;
+    ND_ASSERT(!c->is_closed || c->may_be_closed);
     return moved;
 }
 

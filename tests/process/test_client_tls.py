@@ -157,8 +157,13 @@ def test_pieces_of_any_size_arrive_in_order(both: Node, authority: Authority) ->
 def test_a_client_that_does_not_read_is_cut_off(tmp_path: Path, authority: Authority) -> None:
     limits = {"output_bytes_max": 17 * MIB, "deadline_ms": 500}
     with node(tmp_path, settings(authority, **limits)) as one:
+
+        def store() -> object:
+            with TlsConnection(one.port, context(authority)) as link:
+                return link.call("SET", "large", b"v" * MIB)
+
+        assert retried(store) == b"OK"
         with TlsConnection(one.port, context(authority)) as link:
-            assert retried(lambda: link.call("SET", "large", b"v" * MIB)) == b"OK"
             with contextlib.suppress(OSError):
                 link.send(*[("GET", "large")] * 200)
             one.wait_log("it does not read its replies", 20)

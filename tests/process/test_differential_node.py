@@ -127,7 +127,7 @@ MORE = {b"readonly"} | set(b"set xadd xreadgroup xtrim zrank zrevrank".split()) 
 OURS = {row.name.encode() for row in table.ROWS if row.name.startswith(("once", "sql", "fence."))}  # the node's own
 OURS |= {row.name.encode() for row in table.ROWS if row.name.startswith(("json.", "ts.", "ft.", "graph."))}  # modules
 OURS |= {row.name.encode() for row in table.ROWS if row.family in ("array", "bf")}
-OURS |= {b"cluster|families", b"cluster|keyfamily", b"latency|top"}
+OURS |= {b"client|order", b"cluster|families", b"cluster|keyfamily", b"latency|top"}
 LATER_CLIENT_FIELDS = [b"lib-name", b"lib-ver", b"tot-net-in", b"tot-net-out", b"tot-cmds", b"tot-wait-ms", b"wait"]
 OURS |= {row.name.encode() for row in table.ROWS if row.since.startswith(("7.2.", "7.4.", "8.", "9."))}
 

@@ -117,9 +117,10 @@ def test_a_node_keeps_starting_after_writes_to_a_zeroed_page(original: Path, tmp
     hit = zero_page(store_directories(node.data_dir)[0], random.Random(1), [slot_of_key(b"key:500") // 16])
     with node.start():
         pipeline = node.client(retry=None).pipeline(transaction=False)
+        pipeline.execute_command("CLIENT", "ORDER", "SLOT")  # or the first refusal would end the pipeline
         for key, value in STRINGS.items():
             pipeline.set(key, value)
-        errors = [reply for reply in pipeline.execute(raise_on_error=False) if reply is not True]
+        errors = [reply for reply in pipeline.execute(raise_on_error=False)[1:] if reply is not True]
         assert errors and all(re.search(DAMAGED, str(error)) for error in errors)
         node.kill()
         node.start().wait_log("msg=checkpoint ")

@@ -117,8 +117,7 @@ def test_readers_are_served_while_more_is_written_than_a_hanging_disk_leaves_roo
     with Node(tmp_path, {"clients.deadline_ms": 2000}) as one, ExitStack() as stack:
         one.data_dir = disk.path / "data"
         one.start()
-        with Connection(one.port) as client:
-            assert retried(lambda: client.call("SET", "old", "1")) == b"OK"
+        assert retried(lambda: one.client().set("old", "1"))
         links = [stack.enter_context(Connection(one.port)) for _ in range(48)]
         with frozen(disk.path):
             for number, link in enumerate(links):

@@ -114,6 +114,7 @@ def test_write_in_flight_to_a_dying_worker_is_unknown_or_retryable_never_silent(
             isinstance(read, ErrorReply) and read.kind in ("TRYAGAIN", "DEADLINE")
         )
         assert pong == b"PONG"
+    with shared_connection(node, 1, REPLY_SECONDS_MAX) as link:
         wait_for(
             lambda: link.call("GET", key) in (b"before", b"during"), "the key is readable again", RESTART_SECONDS_MAX
         )
@@ -128,7 +129,7 @@ def test_stopped_worker_means_deadline_errors_in_time_and_others_unharmed(node: 
     node.start()
     foreign, own = key_of_worker(node, 0), key_of_worker(node, 1)
     with shared_connection(node, 1, REPLY_S) as link, shared_connection(node, 1, REPLY_S) as other:
-        assert retried(lambda: link.call("SET", foreign, "before")) == b"OK"
+        assert retried(lambda: node.client().set(foreign, "before"))
         victim = node.pids()["worker-0"]
         os.kill(victim, signal.SIGSTOP)
         try:
@@ -140,9 +141,9 @@ def test_stopped_worker_means_deadline_errors_in_time_and_others_unharmed(node: 
         for reply in replies:
             assert isinstance(reply, ErrorReply) and reply.kind in ("DEADLINE", "UNKNOWN", "TRYAGAIN"), reply
         refused = isinstance(replies[0], ErrorReply) and replies[0].kind != "UNKNOWN"
-        wait_for(lambda: link.call("SET", own, "y") == b"OK", "the connection serves on", RESTART_SECONDS_MAX)
-        wait_for(lambda: link.call("GET", foreign) in (b"before", b"during"), "the stopped one serves")
-        assert link.call("GET", foreign) in ((b"before",) if refused else (b"before", b"during"))
+        assert link.socket.recv(1) == b"", "no command may follow the lost write"
+        wait_for(lambda: other.call("GET", foreign) in (b"before", b"during"), "the stopped one serves")
+        assert other.call("GET", foreign) in ((b"before",) if refused else (b"before", b"during"))
 
 
 # Proves: P5

@@ -3,10 +3,10 @@
 from pathlib import Path
 
 import pytest
-import redis
 
 from tests.process.metrics import total, values
 from tests.process.node import Node, retried, wait_for
+from tools.support.raw import RawConnection
 
 pytestmark = pytest.mark.process
 
@@ -60,11 +60,9 @@ def test_writes_are_refused_while_a_checkpoint_stalls(tmp_path: Path) -> None:
         retried(lambda: client.set("old", 1))
         refused = 0
         for first in range(0, 160_000, 4_000):
-            pipe = client.pipeline(transaction=False)
-            for number in range(first, first + 4_000):
-                pipe.set(f"key:{number}", value(number))
-            answers = pipe.execute(raise_on_error=False)
-            refused += sum(isinstance(answer, redis.ResponseError) for answer in answers)
+            with RawConnection(one.port) as link:
+                answers = link.answers([(b"SET", b"key:%d" % n, value(n)) for n in range(first, first + 4_000)])
+            refused += sum(answer != b"+OK\r\n" for answer in answers)
             assert client.get("old") == b"1"
         assert refused > 80_000
         assert total(values(one), "nodedb_store_memory_bytes") < 64 * MIB

@@ -23,13 +23,13 @@ TOO_LARGE = "redis.call('incr', KEYS[1]) redis.call('setrange', KEYS[1], 2^25, '
 SLOW = "for i = 1, 1e6 do end " + INCR
 NESTED = "return {KEYS[1], {}, {false, {ok = 'a'}, {err = 'b'}}, {map = {k = 'v'}}, {set = {x = 1}}, {double = 1.5}}"
 OK = b"+OK\r\n"
-SETUPS = {"one-worker": (1, "default"), "two-workers": (2, "default"), "strict": (2, "strict")}
+SETUPS = {"one-worker": (1, "default"), "two-workers": (2, None), "slot": (2, "slot")}
 
 
 @pytest.fixture(scope="module", params=SETUPS)
 def node(request, tmp_path_factory):
     workers, order = SETUPS[request.param]
-    settings = PATIENT | {"clients.pipeline_order": order, "clients.output_bytes_max": 20 << 20}
+    settings = PATIENT | {"clients.output_bytes_max": 20 << 20} | ({"clients.pipeline_order": order} if order else {})
     with Node(tmp_path_factory.mktemp("node"), settings, workers=workers) as running:
         yield running.start()
 
@@ -53,7 +53,7 @@ def connect(node):
 
 
 def is_strict(node):
-    return node.settings["clients.pipeline_order"] == "strict"
+    return node.settings.get("clients.pipeline_order") != "slot"
 
 
 def as_bytes(commands):
@@ -84,6 +84,10 @@ OPERATIONS = {
     "del, rpush, expire": lambda a, b: [("DEL", a), ("RPUSH", a, b), ("EXPIRE", a, 3600)],
     "rpush, lmove": lambda a, b: [("RPUSH", a, 1, 2), ("LMOVE", a, b, "LEFT", "RIGHT")],
     "set, rename": lambda a, b: [("SET", a, b), ("RENAME", a, b)],
+    "ts.add": lambda a, b: [("TS.ADD", "t" + a, 1, 1, "ON_DUPLICATE", "SUM")],
+    "ts.incrby": lambda a, b: [("TS.INCRBY", "c" + a, 1, "TIMESTAMP", 1)],
+    "get, set": lambda a, b: [("GET", a), ("SET", a, 1)],
+    "rpush, lpop": lambda a, b: [("RPUSH", "q" + a, 1), ("LPOP", "q" + a)],
     "sadd, sunion": lambda a, b: [("SADD", "u" + a, 1), ("SUNION", "u" + a, "u" + b)],
 }
 ODDITIES = (
@@ -160,6 +164,22 @@ def test_replies_may_exceed_the_output_limit_together(link, write):
     assert [len(reply) > len(value) for reply in replies[1::2]] == [True] * 16
 
 
+@pytest.mark.parametrize("before", [2, 40])
+def test_reads_before_a_write_of_their_key_lose_no_reply(link, before):
+    value = b"v" * (2 << 20)
+    link.run(b"SET", b"large", value)
+    replies = run(link, [*(("SET", n, 1) for n in range(before)), *[("GET", "large")] * 12, ("DEL", "large")])
+    assert [len(reply) > len(value) for reply in replies[before:-1]] == [True] * 12
+
+
+def test_pops_that_suddenly_grow_lose_no_element(link):
+    element = "v" * (2 << 20)
+    for values in (["small"] * 100, [element] * 14):
+        run(link, [("RPUSH", n, value) for n, value in enumerate(values)])
+        replies = run(link, [("LPOP", n) for n in range(len(values))])
+        assert [reply.endswith(b"%b\r\n" % values[0].encode()) for reply in replies] == [True] * len(values)
+
+
 def test_messages_keep_their_order_and_count_their_receivers(node, link):
     rng = random.Random(1)
     ways = (
@@ -204,19 +224,20 @@ def send_behind_stalled_write(link, observer, command):
     assert run(observer, [("INCR", mark)]) == [b":2\r\n"]
 
 
-@pytest.mark.parametrize("words", ["LPUSH x", "SADD x", "ZADD 1 x", "XADD * f v", "DEL", "SET x"])
-def test_a_write_waits_for_earlier_ones(node, link, stopped_worker, words):
-    pid, observer = stopped_worker
-    name, *arguments = words.split()
-    key = key_at(0, "jobs")
-    if name == "DEL":
-        run(observer, [("SET", key, 1)])
-    before = run(observer, [("EXISTS", key)])
-    send_behind_stalled_write(link, observer, (name, key, *arguments))
-    assert (run(observer, [("EXISTS", key)]) == before) == (name != "SET" or is_strict(node))
+@pytest.mark.parametrize("choice", [(), ("SLOT",), ("STRICT",), ("SLOT", "RESET"), ("STRICT", "RESET")], ids=str)
+def test_a_write_waits_for_earlier_ones_under_strict_order(node, link, stopped_worker, choice):
+    (pid, observer), key = stopped_worker, key_at(0, "ready")
+    replies = run(link, [(word,) if word == "RESET" else ("CLIENT", "ORDER", word) for word in choice])
+    assert set(replies) <= {OK, b"+RESET\r\n"}
+    waits = choice == ("STRICT",) if len(choice) == 1 else is_strict(node)
+    send_behind_stalled_write(link, observer, ("SET", key, 1))
+    assert run(observer, [("EXISTS", key)]) == [b":%d\r\n" % (not waits)]
     os.kill(pid, signal.SIGCONT)
-    assert link.next() == b":1\r\n" and not link.next().startswith(b"-")
-    assert run(observer, [("EXISTS", key)]) != before
+    assert [link.next(), link.next()] == [b":1\r\n", OK]
+
+
+def test_an_unknown_order_is_refused(link):
+    assert run(link, [("CLIENT", "ORDER", "NONE")]) == [b"-ERR syntax error\r\n"]
 
 
 def test_only_strict_order_ends_a_pipeline_at_a_lost_write(node, link, stopped_worker):

@@ -108,7 +108,7 @@ def test_a_stop_waits_for_late_workers_and_late_readers_but_not_for_idle_clients
         late_worker = node.pids()["worker-1"]
         os.kill(late_worker, signal.SIGSTOP)
         for writer in writers:
-            writer.send(("INCR", KEY_OF_WORKER[1]), ("INCR", KEY_OF_WORKER[0]))
+            writer.send(("INCR", KEY_OF_WORKER[0]), ("INCR", KEY_OF_WORKER[1]))
         wait_for(lambda: idle.call("GET", KEY_OF_WORKER[0]) != b"1", "a write to wait for the late worker")
         operator.send(("ECHO", padding), ("SHUTDOWN",), *[("ECHO", padding)] * 16)
         for link in (idle, blocked, subscriber, unfinished):
@@ -118,8 +118,8 @@ def test_a_stop_waits_for_late_workers_and_late_readers_but_not_for_idle_clients
         assert remaining_replies(late_reader) == [padding] * 8 + [1]
 
         os.kill(late_worker, signal.SIGCONT)
-        assert sorted(writer.read() for writer in writers) == [1, 2, 3, 4]
         assert sorted(writer.read() for writer in writers) == [2, 3, 4, 5]
+        assert sorted(writer.read() for writer in writers) == [1, 2, 3, 4]
         wait_for_clean_exit(node)
 
 

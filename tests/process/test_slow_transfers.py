@@ -75,8 +75,8 @@ def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, 
             return stack.enter_context(Connection(cluster.port(node), 120))
 
         slow, neighbour, observer = connect(coordinator % 3 + 1), connect(coordinator % 3 + 1), connect(coordinator)
-        retried(lambda: slow.call("SADD", "a", *(b"%0500d" % i for i in range(3000))))
-        ok = retried(lambda: slow.call("SET", "{b}1", 1))
+        retried(lambda: connect(coordinator).call("SADD", "a", *(b"%0500d" % i for i in range(3000))))
+        ok = retried(lambda: connect(coordinator).call("SET", "{b}1", 1))
         waiting = {
             ("SCARD", "b"): 3000,
             ("SREM", "a", "absent"): 0,

@@ -212,6 +212,7 @@ class EngineProcess(Process):
         config = EngineConfig(
             self.worker, workers, groups, self.life + 1, 64, shape.deadline_ms, **sizes, moved=False, turn_us=TURN_US
         )
+        config = config._replace(slot_order=self.node <= shape.slot_order_nodes)
         self.engine = engine = Engine(config, self._rows, table(), self._host.memory.metrics(self.worker + 1))
         for kind, text in native.error_reply_texts(shape.deadline_ms).items():
             engine.set_error_text(kind, text)

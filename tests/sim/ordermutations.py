@@ -24,7 +24,8 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         "a command does not wait behind an ordered one on its slot",
         ALL,
         (
-            (PIPELINE, "return !(q && q->first && q->last->link);", "return true;"),
+            (PIPELINE, "return c->pipeline->first || seq_before(", "return seq_before("),
+            (SLOTS, "ND_ASSERT(!p->first || !seq_before(p->first->seq, seq));", ""),
             (PIPELINE, "if (!q && !waits_for_more_input", "if ((!q || !q->is_busy) && !waits_for_more_input"),
         ),
     ),

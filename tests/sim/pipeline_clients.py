@@ -62,7 +62,7 @@ class PipelineClients:
 
 
 class PipelineClient:
-    """Keeps its connection until the node's process ends."""
+    """Keeps its connection until the node ends it."""
 
     def __init__(self, workload: PipelineClients, number: int) -> None:
         self.workload = workload
@@ -135,6 +135,9 @@ class PipelineClient:
                 self.cluster.late_writes.note_unknown(self.process.node, self.process.now(), operation.steps[0])
             if self.cluster.spec.transactions.knows_outcomes:
                 require(reply.kind != "UNKNOWN", "outcome", f"client {self.number} got {reply}")
+        if self.link.is_closed:
+            self.process.leave(self)
+            self.lose(self.link)
 
     def _check(self, reply: Any) -> None:
         try:
@@ -144,6 +147,6 @@ class PipelineClient:
             require(False, "order", str(error))
 
     def lose(self, link: Link) -> None:
-        """The process that had this connection has ended."""
+        """The connection has ended."""
         link.close()
         self.link = None

@@ -81,7 +81,7 @@ class Shares(NamedTuple):
     renewals: float
     moves: float
     pipelines: float
-    jobs: float = 0.0  # only where no write fails, because a pipeline goes on after a failure
+    jobs: float = 0.0  # only under strict order
     watches: float = 0.0  # beyond their usual share
 
 

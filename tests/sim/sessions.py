@@ -16,6 +16,7 @@ from tools.support.wire import RECEIVE_BYTES, Connection, ErrorReply, Reply, enc
 
 PATIENCE_US = 12_000_000
 AGAIN_US = (1_000, 60_000)
+NOT_STARTED = ErrorReply("TRYAGAIN the node closed the connection before this command")
 
 
 def has_error(replies: list[Reply], kind: str) -> bool:
@@ -76,6 +77,7 @@ class Link(Connection):
         self.socket.connect(address)
         self.socket.setblocking(False)
         self.pending = bytearray()
+        self.is_closed = False  # by the node, as after a failed write
 
     def fill(self) -> None:
         """Takes what has come."""
@@ -85,7 +87,8 @@ class Link(Connection):
             except BlockingIOError:
                 return
             if not data:
-                raise ConnectionResetError("the node closed the connection")
+                self.is_closed = True
+                return
             self.pending += data
 
     def more(self) -> None:
@@ -127,6 +130,8 @@ class Client:
 
     def _run(self, program: Program) -> None:
         self.busy, self.program = True, program
+        if self.link is not None and self.link.is_closed:
+            self._leave()
         if self.link is None and not self._connect():
             self._end("nowhere")
             return
@@ -186,7 +191,7 @@ class Client:
     def _arrive(self, asked: int, commands: list[Words]) -> None:
         if asked != self.asked or self.link is None:
             return
-        if self.process.life != self.life:
+        if self.process.life != self.life or self.link.is_closed:
             self._lose()
             return
         self.cluster.client_messages += 1
@@ -199,6 +204,8 @@ class Client:
             return
         self.link.fill()
         replies = self.link.take(self.wanted)
+        if replies is None and self.link.is_closed:
+            replies = [(self.link.take(1) or [NOT_STARTED])[0] for _ in range(self.wanted)]
         if replies is not None:
             if self.sessions.shape.wait_us_max and has_error(replies, "OVERLOAD"):
                 raise Violation(f"overload: client {self.number} got {replies}")

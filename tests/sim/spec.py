@@ -79,6 +79,7 @@ class TransactionShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     think_us: int = 60_000
     wait_us_max: int = 0  # once all groups have leaders, every request is answered within this time; 0: no bound
     deadline_ms: int = 3_000
+    slot_order_nodes: int = 0  # so many nodes keep order only within a slot
     knows_outcomes: bool = False  # no request may get UNKNOWN
     queue_bytes: int = 1 << 25  # the backlog of a worker; it admits a quarter of that at first
 

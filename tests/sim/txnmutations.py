@@ -283,7 +283,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "commands-pass-transactions": Mutation(
         "a plain command starts before its connection's earlier transaction has ended",
         CONTENTION,
-        ((PIPELINE, "if (seq_before(c->head, p->exclusive_end))", "if (false)"),),
+        ((PIPELINE, " || seq_before(c->head, c->pipeline->exclusive_end)", ""),),
     ),
     "transactions-start-together": Mutation(
         "a connection's transactions start in parallel",

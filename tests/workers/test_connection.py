@@ -14,6 +14,7 @@ def test_reset_keeps_what_the_library_said_of_itself() -> None:
         set_resp=lambda _: None,
         set_readonly=lambda _: None,
         reset_authentication=lambda: None,
+        set_pipeline_order=lambda _: None,
         select=lambda _: None,
         set_reply_mode=lambda _: None,
     )

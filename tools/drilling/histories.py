@@ -3,7 +3,7 @@
 Each client has one command in flight, sometimes inside MULTI or a script. Most use a node's shared port, and the others
 a worker's port, following MOVED. A written key is often read back at once, to test reads across a change of leader.
 Invariant: a history holds every operation that may have taken effect, including those without a reply or with UNKNOWN.
-After UNKNOWN, the client reads the key on the same connection, and the write must not take effect after that read. A
+After UNKNOWN, the client reads the key at the same port, and the write must not take effect after that read. A
 refused write is left out, so seeing its value is a violation. A key is replaced before its history is too long to
 check, and every key is read again at the end.
 """
@@ -198,6 +198,8 @@ class _RedirectingConnection:
                     return ErrorReply(f"TRYAGAIN {error}")
             try:
                 reply = self.send(self.connection, *words)
+                if isinstance(reply, ErrorReply) and reply.kind == "UNKNOWN":
+                    self.connection.reconnect()
             except OSError:
                 self.close()
                 raise

@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from nodedb_node.admin.activity import TopReport
+from nodedb_node.client import SLOT_ORDER
 from tools.bench.proc import process_cpu_seconds, process_tree
 from tools.drilling.loads import Command
 from tools.support import live, volume
@@ -102,6 +103,7 @@ class LimitedCluster(LocalCluster):
             return not isinstance(reply, ErrorReply)
 
         with Connection(self.port(1), PATIENCE_S) as link:
+            link.call(*SLOT_ORDER)
             for command in commands:
                 wait_for(partial(has_run, command), str(command), PATIENCE_S)
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from nodedb_node.client import SLOT_ORDER
 from nodedb_node.errors import NOT_APPLIED
 from tests.sql import statements
 from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX
@@ -56,6 +57,7 @@ def send_with_retries(port: int, commands: Iterable[Command]) -> None:
     """Sends the commands, and repeats the refused ones. Raises Failed after FIRST_S_MAX."""
     left, deadline = [*commands], time.monotonic() + FIRST_S_MAX
     with Connection(port, FIRST_S_MAX) as link:
+        link.call(*SLOT_ORDER)
         while left:
             some, left = left[:PIPELINE], left[PIPELINE:]
             refused = [pair for pair in zip(some, link.pipeline(some), strict=True) if isinstance(pair[1], ErrorReply)]

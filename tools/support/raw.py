@@ -117,6 +117,7 @@ def set_all(port: int, keys: Iterable[bytes], value: bytes, timeout_s: float = 6
     """Sets all keys to `value`, in pipelines of a thousand commands."""
     commands = ((b"SET", key, value) for key in keys)
     with RawConnection(port, timeout_s=timeout_s) as link, link.socket.makefile("rb") as replies:
+        link.run(*client.SLOT_ORDER)
         while batch := list(islice(commands, 1000)):
             link.send(map(encode, batch))
             if (read := replies.read(5 * len(batch))) != b"+OK\r\n" * len(batch):

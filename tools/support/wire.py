@@ -34,6 +34,7 @@ class Connection:
     """A blocking RESP2 connection. Its failures raise OSError, or ConnectionError if the peer has closed it."""
 
     def __init__(self, port: int, timeout_s: float = 10.0, receive_buffer: int | None = None) -> None:
+        self.port, self.timeout_s = port, timeout_s
         self.socket = socket.socket()
         if receive_buffer is not None:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
@@ -52,6 +53,11 @@ class Connection:
 
     def close(self) -> None:
         self.socket.close()
+
+    def reconnect(self) -> None:
+        """Replaces the connection by a new one to the same port, as a client must after UNKNOWN."""
+        self.close()
+        Connection.__init__(self, self.port, self.timeout_s)
 
     def call(self, *words: bytes | str | int) -> Reply:
         self.socket.sendall(encode(*words))

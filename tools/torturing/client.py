@@ -12,6 +12,7 @@ from tools.torturing.ways import ExecutedCommand, RetryStep
 
 RETRY_PAUSE_S = 0.05
 KEPT = 20
+NOT_STARTED = b"-TRYAGAIN the node has closed the connection after a refusal\r\n"
 
 
 class Client:
@@ -21,6 +22,7 @@ class Client:
         self._port, self._patience_s = port, patience_s
         self._link: RawConnection | None = None
         self._db, self._resp = 0, 2
+        self._may_be_closed = False  # the node has refused a command, and then runs nothing that it does not answer
         self._sent: list[tuple[Step, list[Command]]] = []
         self.kept: deque[tuple[Command, bytes]] = deque(maxlen=KEPT)  # the last ONCE requests, with their replies
 
@@ -33,6 +35,9 @@ class Client:
         """Start a pipeline; `receive` must follow."""
         requests = [ways.requests_for_step(step, db) for step in steps]
         self._sent = list(zip(steps, requests, strict=True))
+        if self._may_be_closed:
+            self.close()
+        self._may_be_closed = False
         try:
             if not self._link:
                 self._link, self._db, self._resp = RawConnection(self._port, timeout_s=self._patience_s), 0, 2
@@ -59,13 +64,23 @@ class Client:
             ran += more
         return ran
 
-    def _receive(self) -> tuple[list[ExecutedCommand], list[Step], str]:
+    def _next_reply(self) -> bytes:
         assert self._link
+        try:
+            reply = self._link.next()
+        except ConnectionError:
+            if self._may_be_closed:
+                return NOT_STARTED
+            raise
+        self._may_be_closed |= reply.startswith((b"-UNKNOWN", *ways.RETRYABLE))
+        return reply
+
+    def _receive(self) -> tuple[list[ExecutedCommand], list[Step], str]:
         ran: list[ExecutedCommand] = []
         refused, why = [], ""
         for step, requests in self._sent:
             try:
-                done = ways.executed_commands(step, self._db, replies := [self._link.next() for _ in requests])
+                done = ways.executed_commands(step, self._db, replies := [self._next_reply() for _ in requests])
                 if done and step.way is Way.ONCE and self._resp == 2:
                     self.kept.append((requests[0], replies[0]))
                 ran += done if self._resp == 2 else [one if one.scripted else one._replace(resp=3) for one in done]

@@ -28,6 +28,8 @@ ROWS = (
         "Accepted for compatibility, and has no effect."),
     row("client|no-touch", 269, 3, "noscript loading stale", "7.2.0",
         "Accepted for compatibility: idle times are coarse."),
+    row("client|order", 291, 3, "noscript loading stale no_auth", "1.0.0",
+        "Chooses whether the connection's writes keep strict order, or only that within a slot."),
     row("client|capa", 907, -3, "noscript loading stale", "8.0.0", "Declares the client's capabilities."),
     row("client|info", 270, 2, "noscript loading stale", "6.2.0", "Describes the connection.",
         tips=("nondeterministic_output",)),

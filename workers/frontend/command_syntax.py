@@ -244,6 +244,7 @@ client|id O(1):
 client|getname O(1):
 client|setname O(1): connection-name
 client|no-evict O(1): (ON|OFF)
+client|order O(1): (STRICT|SLOT)
 client|capa O(1): capability*
 client|info O(1):
 client|help O(1):

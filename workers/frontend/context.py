@@ -80,6 +80,9 @@ class HandlerContext(Login, Protocol):
         """The maximum staleness of reads after READONLY without an argument."""
 
     def set_readonly(self, readonly: bool, stale_ms: int = 0) -> None: ...
+    def set_pipeline_order(self, order: str | None) -> None:
+        """Takes a value of `[clients] pipeline_order`, or None for the node's setting."""
+
     @property
     def db(self) -> int:
         """The connection's database."""

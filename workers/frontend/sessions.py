@@ -211,6 +211,11 @@ class CommandContext:
         self._set_connection_mode(self._info.resp, readonly)
         self._sessions.host.engine.set_max_staleness(self._command.conn, self._command.gen, stale_ms)
 
+    def set_pipeline_order(self, order: str | None) -> None:
+        host = self._sessions.host
+        order = order or host.boot.config.clients.pipeline_order
+        host.engine.set_slot_order(self._command.conn, self._command.gen, order == "slot")
+
     @property
     def db(self) -> int:
         return self._info.db

@@ -35,7 +35,8 @@ txn_shape txn_shape_of(nd_engine *e, const txn_request *ask, bool writes)
         has_script |= is_script(&c);
         has_keys |= c.vshard != ND_VSHARD_NONE || nd_cmdrow_has_keys(c.row);
         shape.may_only_read &= allows_optimistic_script(&c);
-        shape.needs_copies |= is_script(&c) || reads_unnamed_remote_keys(c.row, c.argv, c.argc, c.vshard);
+        shape.needs_copies |=
+            is_script(&c) || is_pipeline_separator(&c) || reads_unnamed_remote_keys(c.row, c.argv, c.argc, c.vshard);
         shape.borrows |= needs_workspace(&c) && !(ask->single && element_move_parse(&c, &move));
         shape.may_use_unnamed_keys |= may_use_unnamed_keys(ask, &c);
         shape.forbids_copies |= c.row == e->empty_row || (c.row->flags & ND_CMD_ONCE);

@@ -179,7 +179,8 @@ void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to)
     for (size_t at = 0; !e->fatal && next_command(e, ask, &at, &c);) {
         size_t before = r->len;
         txn_run_command(e, &c, run_single_command, r);
-        if (r->len > max_reply_size(e)) { /* drop only the reply: the writes must not depend on output limits */
+        /* Drop only the reply: the writes must not depend on output limits. */
+        if (r->len > max_reply_size(e) && r->len - before > sizeof TXN_LEFT_OUT) {
             r->len = before;
             nd_reply_error(r, TXN_LEFT_OUT);
         }

@@ -244,7 +244,8 @@ static void run_commands(nd_engine *e, uint32_t common, const nd_arg *commands, 
         }
         if (reply->discard)
             continue;
-        if (reply->len - member_begun > max_reply_size(e) || reply->len > RESULTS_BYTES_MAX) {
+        const bool is_over_limit = reply->len - member_begun > max_reply_size(e) || reply->len > RESULTS_BYTES_MAX;
+        if (is_over_limit && reply->len - begun > sizeof TXN_LEFT_OUT) {
             reply->len = begun + 4;
             nd_reply_error(reply, TXN_LEFT_OUT);
         }

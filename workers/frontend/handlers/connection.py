@@ -17,6 +17,7 @@ def reset(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     ctx.set_resp(2)
     ctx.set_reply_mode(0)
     ctx.set_readonly(False)
+    ctx.set_pipeline_order(None)
     ctx.select(0)
     ctx.reset_authentication()
     ctx.session.told, ctx.session.prefixes = 0, []
@@ -92,6 +93,14 @@ def client_on_off(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.OK if argv[2].lower() in (b"on", b"off") else resp.error(Kind.SYNTAX.value)
 
 
+def client_order(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    order = argv[2].lower()
+    if order not in (b"strict", b"slot"):
+        return resp.error(Kind.SYNTAX.value)
+    ctx.set_pipeline_order(order.decode())
+    return resp.OK
+
+
 def client_line_for(reader: Session, line: str) -> str:
     """Drops the fields after `lib-ver` for go-redis before 9.19, which fails on those that Redis 7.4 lacks."""
     version = re.match(rb"9\.(\d{1,4})\.", reader.lib_ver)
@@ -123,5 +132,6 @@ HANDLERS: dict[str, Handler] = {
     "client|setinfo": client_setinfo,
     "client|no-evict": client_on_off,
     "client|no-touch": client_on_off,
+    "client|order": client_order,
     "client|info": client_info,
 }
