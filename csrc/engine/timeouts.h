@@ -16,7 +16,7 @@ typedef struct nd_timeouts {    /* shortest first */
     uint32_t optional_ms;       /* a step that only saves work is abandoned */
     uint32_t silence_ms;        /* a request is sent again, or its receiver counts as stuck */
     uint32_t lift_admission_ms; /* admitted work has stalled, so the limit on it is lifted */
-    uint32_t locks_ms;          /* a distributed transaction must hold its locks */
+    uint32_t locks_ms;          /* a write must hold its locks, or be in a batch that keeps others from its keys */
     uint32_t retry_ms;          /* an engine stops waiting out temporary failures */
     uint32_t forward_ms;        /* a command that waits for another node fails */
     uint32_t last_notice_ms;    /* a later notice might arrive after the client has had its error */

@@ -452,10 +452,10 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     origin *from = past == NEW ? find_or_add_peer_client(e, worker, to.conn, to.gen) : find_client_origin(e, &to);
     const bool is_step = is_transaction_step(e, row, &to);
     const uint32_t since_ms = past == NEW ? e->peers[worker].received_ms : queued_since_ms(q);
-    const bool may_be_forwarded = !is_step && (row->flags & ND_CMD_WRITE) && replicated_group_of(e, vshard);
-    if (may_be_forwarded && !(to.conn & CONN_CALL))
+    const bool is_clients_write = !is_step && (row->flags & ND_CMD_WRITE);
+    if (is_clients_write && !(to.conn & CONN_CALL))
         to.start_ms = progress_dest_start_ms(since_ms);
-    if (may_be_forwarded && !request_may_leave_queue(e, row, vshard, &to, since_ms)) /* a ring is a queue too */
+    if (is_clients_write && !request_may_leave_queue(e, row, &to, since_ms)) /* a ring is a queue too */
         return true;
     const uint32_t start_ms = progress_client_start_ms(e, &to, (uint32_t)progress_now_ms(e));
     const size_t size = (size_t)(data + *at - q);

@@ -12,9 +12,12 @@
  * higher number may lock one of its vShards, because its own lock would then be rejected as outdated. If the locks
  * do not arrive in time, the commit record is revoked, as if it had never been logged.
  *
- * A *conditional* commit record is logged just as early, although its transaction has conditions. Each participant logs
- * their outcome with its lock, which is *void* unless they hold. The transaction commits only if no lock is void, and
- * otherwise its record is revoked. A successor finds the same outcome, because any lock that it takes anew is void.
+ * Such an early record is *conditional*: the transaction commits only if no lock is *void*, and otherwise its record is
+ * revoked. Any lock that a successor takes anew is void, so the successor finds the same outcome, and completes nothing
+ * that later commands could have passed. Only the early records of former releases lack that condition.
+ *
+ * A transaction with watches may log its record just as early. Each participant then logs their outcome with its lock,
+ * which is void unless they hold.
  *
  * There are no deadlocks. A transaction requests locks only when every earlier one that shares a vShard is past the
  * commit stage, so two conflicting transactions have the same order everywhere. A transaction that does not get all

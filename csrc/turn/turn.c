@@ -29,6 +29,7 @@
 #include "groups/coordinator/coordinator.h"
 #include "groups/engines/vector_sets.h"
 #include "groups/txn/coordinator_state.h"
+#include "groups/txn/stalled_writes.h"
 #include "groups/local/txn.h"
 #include "peers/peer.h"
 #include "turn/events.h"
@@ -51,6 +52,7 @@ int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung)
     e->python_commands = 0;
     if (__builtin_expect(e->evictor->bytes_max != 0, 0)) /* other workers may have made room, or used it up */
         evict_enforce_limit(e);
+    stalled_writes_update(e);
     DISTURB_BEGIN_TURN(e);
     forward_reset_time_budget(e);
     parking_resume_fetched(e);

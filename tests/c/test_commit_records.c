@@ -107,11 +107,11 @@ static void an_unconditional_batch_gets_its_time_with_the_slices(void)
     expect(ws, &cs[1], "+OK\r\n");
     expect(ws, &cs[2], "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*4\r\n:3\r\n$1\r\n1\r\n:1\r\n:2\r\n");
     expect(ws, &cs[3], ":2\r\n");
-    expect_logged("a", "flags 3: mset a 1; mset {a}x 3; get a; del a;",
+    expect_logged("a", "flags 7: mset a 1; mset {a}x 3; get a; del a;",
                   " nd.time 1000 #2 #1 #1; mset a 1; mset {a}x 3; get a; del a;");
-    expect_logged("b", "flags 3: mset b 2; incr b; append b x;", " nd.time 1000 #1 #2; mset b 2; incr b; append b x;");
-    expect_logged("c", "flags 3: incr c; del c;", " nd.time 1000 #1 #1; incr c; del c;");
-    expect_logged("d", "flags 3: del d;", " nd.time 1000 #1; del d;");
+    expect_logged("b", "flags 7: mset b 2; incr b; append b x;", " nd.time 1000 #1 #2; mset b 2; incr b; append b x;");
+    expect_logged("c", "flags 7: incr c; del c;", " nd.time 1000 #1 #1; incr c; del c;");
+    expect_logged("d", "flags 7: del d;", " nd.time 1000 #1; del d;");
     end_all(ws, cs, CLIENTS);
 }
 

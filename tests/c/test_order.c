@@ -164,6 +164,18 @@ static void nothing_follows_a_write_whose_outcome_is_unknown(scene *s)
     ND_ASSERT(s->own.is_closed);
 }
 
+static void another_client_does_not_read_past_a_write_that_has_timed_out(scene *s)
+{
+    s->other.may_be_closed = true;
+    send_text(s, &s->other, "APPEND n a\r\n");
+    let_commands_time_out(s);
+    send_text(s, &s->own, "GET {n}2\r\n");
+    expect(s, "$-1\r\n");
+    send_text(s, &s->own, "GET n\r\n");
+    s->nodes.nodes[0].stopped = false;
+    expect(s, "$-1\r\n$1\r\na\r\n");
+}
+
 static void a_run_does_not_overtake_a_write_that_has_timed_out(scene *s)
 {
     send_text(s, &s->own, "APPEND n a\r\n");
@@ -266,6 +278,7 @@ int main(void)
     run_test(a_failed_handover_keeps_the_order);
     run_test(a_declined_write_stays_before_the_next_one);
     run_test(nothing_follows_a_write_whose_outcome_is_unknown);
+    run_test(another_client_does_not_read_past_a_write_that_has_timed_out);
     slot_order = true;
     run_test(a_busy_slot_holds_back_no_other_under_slot_order);
     run_test(a_run_whose_outcome_is_unknown_is_not_repeated);

@@ -93,6 +93,8 @@ def test_a_disk_that_hangs_delays_writes_and_nothing_else(disk: LoopFilesystem, 
             with pytest.raises(redis.ResponseError, match=r"UNKNOWN|DEADLINE|OVERLOAD"):
                 client.set("newer", "1")
             assert one.client().get("old") == b"1"
+            with pytest.raises(redis.ResponseError, match="DEADLINE"):
+                client.get("new")  # its write may still land
             with urllib.request.urlopen(f"http://127.0.0.1:{one.http_port}/livez", timeout=10) as answer:
                 assert answer.status == 200
             wait_for(lambda: stuck_groups(one) > 0, "the groups to say that their disk does not answer")

@@ -1,7 +1,7 @@
 """Checks that a node sends no write to a leader after it has answered that write with -UNKNOWN.
 
-The client's next read must settle the outcome (docs/errors.md). Its replies alone cannot show a violation, because a
-slow leader may still apply a write that it already has.
+The client's next read must settle the outcome (docs/errors.md). The replies show a violation only if such a read
+comes at the right moment, so this watches the messages.
 """
 
 import struct

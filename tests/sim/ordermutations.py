@@ -47,7 +47,7 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     "ring-restarts-a-deadline": Mutation(
         "a write that has waited in a ring or at its worker beyond its deadline still goes to its leader",
         ("order-deadlines",),
-        (("csrc/peers/peer.c", "may_be_forwarded = !is_step &&", "may_be_forwarded = false && !is_step &&"),),
+        (("csrc/peers/peer.c", "is_clients_write = !is_step &&", "is_clients_write = false && !is_step &&"),),
     ),
     "oldest-command-stays-parked": Mutation(
         "a command that has waited for its slot is parked behind the replies that wait for it",

@@ -33,6 +33,7 @@ class Sessions:
         self.keys = Keys(lists, registers).crowded() if shape.neighbours else Keys(lists, registers)
         self.moved = set[bytes]()
         self.histories: dict[str, list[Operation]] = {"all": []}
+        self.unknown: list[tuple[int, Operation]] = []  # those that got UNKNOWN, and when
         self.done: Counter[str] = Counter()
         self.undecided = self.marks = 0
         self.stopped = False
@@ -61,6 +62,9 @@ class Sessions:
             self.clients[0].begin()
 
     def check(self) -> None:
+        for unknown_us, write in self.unknown:
+            if later := transactions.overtaking(write, unknown_us, self.histories["all"], self.final):
+                raise Violation(f"late write: {write} got UNKNOWN at {unknown_us}, and landed after {later}")
         verdict = transactions.judge(self.histories["all"], self.final, self.keys.lists)
         self.undecided += verdict.undecided
         if not verdict.ok and not verdict.undecided:
@@ -218,7 +222,10 @@ class Client:
     def _told(self, asked: int, replies: list[Reply]) -> None:
         if asked == self.asked and self.program is not None:
             self.asked += 1
+            history = self.sessions.histories["all"]
+            recorded = len(history)
             self._step(replies)
+            self.sessions.unknown += [(int(self.world.now_us), op) for op in history[recorded:] if op.return_us is None]
 
     def _time_out(self, asked: int) -> None:
         if asked == self.asked:

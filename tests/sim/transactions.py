@@ -79,6 +79,25 @@ def judge(history: Sequence[Operation], final: Mapping[str, str], lists: Iterabl
     return check([*left, end], step, ("",) * len(keys))
 
 
+def overtaking(
+    write: Operation, unknown_us: int, history: Sequence[Operation], final: Mapping[str, str]
+) -> Operation | None:
+    """An operation that began after the write had got UNKNOWN, and found a list still without its mark."""
+    places = {
+        key: at
+        for verb, key, *rest in write.request
+        if verb == "append"
+        for at in range(0, len(final[key]), MARK)
+        if final[key][at : at + MARK] == rest[0]
+    }
+    for op in history if places else ():
+        if op.return_us is not None and op.call_us > unknown_us:
+            for (verb, key, *_), answer in zip(op.request, op.answer, strict=True):
+                if verb in ("get", "append") and (len(answer) if verb == "get" else answer) <= places.get(key, -1):
+                    return op
+    return None
+
+
 def marks_in(request: Iterable[Any]) -> set[str]:
     return {step[-1] for step in request if step[0] in WRITES}
 

@@ -350,7 +350,7 @@ static void assign_shares(dist_txn *s, const uint16_t places[ND_VSHARDS], batch_
     }
 }
 
-static void prepare_command_batch(nd_engine *e, dist_txn *s)
+static void prepare_command_batch(nd_engine *e, dist_txn *s, bool has_conditions)
 {
     const txn_batch *b = s->batch;
     uint16_t places[ND_VSHARDS];
@@ -366,7 +366,7 @@ static void prepare_command_batch(nd_engine *e, dist_txn *s)
     }
     s->lacks_time = !b->judged;
     s->by_key = true;
-    if (b->judged || s->is_conditional)
+    if (has_conditions)
         txn_batch_request_conditions(e, s);
     if (!b->judged)
         commit_record_from_shares(e, s);
@@ -408,9 +408,13 @@ static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
         s->needs_space |= m->needs_space;
         s->began_ms = m->began_ms < s->began_ms ? m->began_ms : s->began_ms;
     }
-    s->is_conditional = b->judged && chooses_conditional_record(e, b);
-    b->judged &= !s->is_conditional;
-    (first->is_script ? distributed_begin_script_batch : prepare_command_batch)(e, s);
+    const bool has_conditions = b->judged;
+    b->judged = has_conditions && !chooses_conditional_record(e, b);
+    s->is_conditional = !b->judged;
+    if (first->is_script)
+        distributed_begin_script_batch(e, s);
+    else
+        prepare_command_batch(e, s, has_conditions);
     dist_txn_submit_to_sequencer(e, s);
     return b;
 }

@@ -24,6 +24,7 @@
 #include "groups/txn/locks.h"
 #include "groups/txn/participants.h"
 #include "groups/txn/reads.h"
+#include "groups/txn/stalled_writes.h"
 #include "groups/txn/transfer.h"
 #include "groups/txn/txn_progress.h"
 #include "groups/upcalls.h"
@@ -189,7 +190,7 @@ static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
         lock_times_retain_for_txn(e, s);
         lock_only_keys_of_slices(e, s);
     }
-    s->is_conditional = flags & RECORD_CONDITIONAL;
+    s->is_conditional = s->voids_new_locks = flags & RECORD_CONDITIONAL;
     if (s->is_conditional) {
         MARK("conditional-record-is-inherited");
         s->phase = PHASE_LOGGING; /* its record may be logged again, with the inherited list of members */
@@ -280,10 +281,10 @@ static void delete_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
 
 static uint8_t flags_of_lock_request(const dist_txn *s, const participant *p)
 {
+    if (s->voids_new_locks)
+        return TERMS_VOID;
     if (!s->is_conditional)
         return s->batch ? TERMS_EACH_WATCH : 0;
-    if (!s->batch) /* it is inherited, without its watches */
-        return TERMS_VOID;
     return p->watches.len ? TERMS_CONDITIONAL : 0;
 }
 
@@ -684,6 +685,7 @@ void coordinator_advance(nd_engine *e)
     if (!e->rings || e->fatal)
         return;
     questions_answer(e);
+    stalled_writes_update(e);
     locks_resume_waiting(e);
     optimistic_advance(e);
     if (gathering_try_end(&all->queue.gathering, e->now_us)) {

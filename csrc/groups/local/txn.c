@@ -514,7 +514,7 @@ static const char *refusal_of_queued_txn(nd_engine *e, txn *t, bool alone)
         return e->texts[ND_TEXT_DEPOSED];
     if (t->wide && !alone)
         return TXN_DISTRIBUTED;
-    if (t->ask.is_run && may_have_timed_out(e, t->start_ms))
+    if (may_have_timed_out(e, t->start_ms) || progress_sender_may_have_given_up(e, &t->to, t->start_ms))
         return e->texts[ND_TEXT_TRYAGAIN];
     return NULL;
 }
@@ -567,8 +567,7 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
             txn_refuse_or_distribute(e, t, error);
             finish_txn(e, t);
         } else if (away) {
-            const uint32_t vshard = t->locked != ND_VSHARD_NONE ? t->locked : t->away;
-            if (request_may_leave_queue(e, e->exec_row, vshard, &t->to, t->start_ms))
+            if (request_may_leave_queue(e, e->exec_row, &t->to, t->start_ms))
                 defer_or_forward(e, t, t->away);
             finish_txn(e, t);
         } else if (!watches_are_unchanged(e, &t->ask, entry_time_next(e, stamp))) {

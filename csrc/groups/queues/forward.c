@@ -111,7 +111,7 @@ static void submit_dequeued(nd_engine *e, forward_cmd *k)
     e->went_on = true;
     vshard_request req;
     nd_arg *argv = request_load(&k->req, &req);
-    if (request_may_leave_queue(e, req.row, req.vshard, req.to, k->start_ms))
+    if (request_may_leave_queue(e, req.row, req.to, k->start_ms))
         submit_locally(e, &req, find_client_origin(e, &k->req.to));
     free(argv);
     free(k);
@@ -291,6 +291,8 @@ static void send_queued_commands(nd_engine *e, group *g, remote *r)
                           e->texts[ND_TEXT_TRYAGAIN]); /* this worker was stalled */
             free(k);
         } else {
+            if (is_write(k) && !k->is_step) /* its leader gives it a whole deadline */
+                progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
             send_command(e, g, r, k);
         }
     }

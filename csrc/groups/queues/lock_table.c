@@ -53,7 +53,8 @@ void locks_bump_change_counters(nd_engine *e, uint32_t vshard)
     e->locks->foreign[vshard]++;
 }
 
-static bool is_locked_or_has_waiters(const vshard_lock *v) { return v->state != STATE_UNLOCKED || v->first; }
+static bool is_locked(const vshard_lock *v) { return v->state != STATE_UNLOCKED || v->is_stalled; }
+static bool is_locked_or_has_waiters(const vshard_lock *v) { return is_locked(v) || v->first; }
 
 void set_lock_state(nd_engine *e, uint32_t vshard, int state)
 {
@@ -64,6 +65,19 @@ void set_lock_state(nd_engine *e, uint32_t vshard, int state)
     v->slow &= state == STATE_LOCKED;
     e->locked_n += (uint32_t)is_locked_or_has_waiters(v) - before;
     if (state == STATE_UNLOCKED && v->first)
+        list_push(&e->locks->ended, vshard);
+}
+
+void set_stalled(nd_engine *e, uint32_t vshard, bool is_stalled)
+{
+    vshard_lock *v = &e->locks->v[vshard];
+    const bool before = is_locked_or_has_waiters(v);
+    v->is_stalled = is_stalled;
+    v->stalled_keys = (key_filter){0};
+    if (v->state == STATE_UNLOCKED && !v->first)
+        v->covered = (lock_keys){0};
+    e->locked_n += (uint32_t)is_locked_or_has_waiters(v) - before;
+    if (!is_stalled && v->first)
         list_push(&e->locks->ended, vshard);
 }
 
@@ -121,9 +135,10 @@ static bool bypasses_locks(const nd_engine *e, const nd_cmdrow *row)
 bool blocks_commands(const nd_engine *e, uint32_t vshard)
 {
     const vshard_lock *v = &e->locks->v[vshard];
-    if (e->locks->sealing && v->state == STATE_LOCKING && v->unlogged == vshard_group(e, vshard)->stamp + 1)
+    if (e->locks->sealing && !v->is_stalled && v->state == STATE_LOCKING &&
+        v->unlogged == vshard_group(e, vshard)->stamp + 1)
         return false;
-    return e->locks->serves ? v->state != STATE_UNLOCKED : is_locked_or_has_waiters(v);
+    return e->locks->serves ? is_locked(v) : is_locked_or_has_waiters(v);
 }
 
 bool locks_hold_vshard(const nd_engine *e, uint32_t vshard) { return e->locks->v[vshard].state != STATE_UNLOCKED; }
@@ -153,7 +168,10 @@ bool may_propose_deletes(nd_engine *e, uint32_t vshard)
 
 bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
-    return !lock_keys_conflict(&e->locks->v[vshard].covered, row, argv, argc);
+    const vshard_lock *v = &e->locks->v[vshard];
+    if (v->is_stalled && lock_keys_conflict(&(lock_keys){v->stalled_keys, v->stalled_keys}, row, argv, argc))
+        return false;
+    return !lock_keys_conflict(&v->covered, row, argv, argc);
 }
 
 bool locks_block_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key)
@@ -249,8 +267,8 @@ void locks_resume_waiting(nd_engine *e)
     for (uint32_t i = 0; i < k->ended.n && !e->fatal; i++) { /* the list may grow during the loop */
         vshard_lock *v = &k->v[k->ended.v[i]];
         k->serves = true;
-        v->moved_ms = progress_now_ms(e);
-        while (v->first && v->state == STATE_UNLOCKED && !e->fatal)
+        v->moved_ms = v->is_stalled ? v->moved_ms : progress_now_ms(e);
+        while (v->first && !is_locked(v) && !e->fatal)
             resume_waiting_commands(e, dequeue_first(e, v));
         k->serves = false;
     }

@@ -31,6 +31,8 @@ typedef struct vshard_lock { /* the in-memory lock state of one vShard */
     bool slow;                         /* `tx` is making progress with large values (txn_progress.h) */
     uint64_t moved_ms;                 /* when the lock was last released, or its holder known to make progress */
     uint64_t changed_us;               /* when `state` was last set */
+    bool is_stalled;                   /* stalled_writes.h */
+    key_filter stalled_keys;
 } vshard_lock;
 
 #define LOCKS_ALONE UINT64_MAX
@@ -55,6 +57,8 @@ typedef struct locks { /* a worker's vShard locks and change counters */
     list ended;         /* unlocked vShards whose queues have yet to be resumed */
     uint16_t *barriers; /* by group: the vShard whose lock a FLUSHALL waits for, + 1; 0 if no FLUSHALL waits */
     lock_waits resumed; /* the lock waits of the request that is leaving a lock's queue; zero at other times */
+    uint64_t stalled_batches; /* identifies the batches whose keys are marked as stalled; 0 if there is none */
+    uint64_t stall_check_us;  /* when they are next looked for */
 } locks;
 
 static inline uint32_t *locks_key_change_counter(const locks *k, const nd_arg *key)
@@ -102,8 +106,9 @@ bool may_propose_deletes(nd_engine *e, uint32_t vshard);
 void txn_progress_start_grace(nd_engine *e, deferred_cmd *k);
 void txn_progress_end_grace(nd_engine *e, deferred_cmd *k); /* the command gets one more ordinary deadline */
 
-/* ---- for txn/locks.c ---- */
+/* ---- for txn/locks.c and txn/stalled_writes.c ---- */
 
+void set_stalled(nd_engine *e, uint32_t vshard, bool is_stalled);
 void set_lock_state(nd_engine *e, uint32_t vshard, int state);
 /* Returns the vShard's lock record from the store. */
 nd_lock read_stored_lock(nd_engine *e, uint32_t vshard);

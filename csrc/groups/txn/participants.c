@@ -338,6 +338,7 @@ bool logs_commit_early(const dist_txn *s)
 
 void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
 {
+    s->is_conditional = logs_commit_early(s);
     uint16_t vshards[ND_VSHARDS];
     ND_ASSERT(e->coordinator->sequencer && s->phase == PHASE_UNSEQUENCED && s->n > 0);
     ND_ASSERT(s->kind != KIND_WORKSPACE && !s->by_worker);

@@ -79,6 +79,8 @@ typedef struct dist_txn {
     bool answered;    /* the client was sent its reply, which may happen in any phase */
     bool lacks_time;  /* the commit record does not have the slices' common time, so they are sent with `time_ms` */
     bool is_conditional; /* it has a conditional commit record (sequencer/sequencer.h) */
+    bool
+        voids_new_locks; /* that record is inherited, so a lock that its first coordinator did not get comes too late */
     /* The locks cover only the participants' `keys`, not their whole vShards. These keys must not grow within an attempt,
      * because a mirror applies a slice ahead of the writes that have passed its lock. */
     bool by_key;
