@@ -96,9 +96,10 @@ def look(one: Node, client: redis.Redis, groups: dict[str, int], broken: int, wh
         said = refusal(client, *command)
         assert f"group {broken} is halted here" in said and why in said and "runbook.md" in said
     pipe = client.pipeline(transaction=False)
+    pipe.execute_command("CLIENT", "ORDER", "SLOT")  # or the first refusal would end the pipeline
     for key in KEYS:
         pipe.set(key, "new")
-    answers = pipe.execute(raise_on_error=False)
+    answers = pipe.execute_command("CLIENT", "ORDER", "STRICT").execute(raise_on_error=False)[1:-1]
     assert [answer is True for answer in answers] == [groups[key] != broken for key in KEYS]
     code, text = get(one, "/readyz")
     assert code == 503 and f"worker-0: group {broken} is halted: " in text and why in text
