@@ -176,6 +176,18 @@ def test_words_near_each_other_in_any_order() -> None:
     assert client.keys("redis fast @kind:{b}", "SLOP", "9") == ["2"]
 
 
+def test_slop_and_inorder_match_other_forms_of_the_words() -> None:
+    client = Client("SCHEMA t TEXT")
+    client.put("1", t="running dogs")
+    client.put("2", t="dog runs")
+    client.put("3", t="run far away dog")
+    assert set(client.keys("run dog", "SLOP", "0")) == {"1", "2"}
+    assert set(client.keys("run dog", "INORDER")) == {"1", "3"}
+    assert client.keys("run dog", "SLOP", "9") == client.keys("run dog")
+    assert client.keys("run dog", "SLOP", "9", "VERBATIM") == ["3"]
+    assert client.keys("run cat", "SLOP", "9") == []
+
+
 def test_texts_that_are_missing_or_empty() -> None:
     client = Client("SCHEMA t TEXT INDEXMISSING INDEXEMPTY kind TAG INDEXEMPTY INDEXMISSING")
     client.put("1", t="", kind="a")

@@ -7,6 +7,7 @@ them once for all, so scores are identical to the last bit.
 
 from __future__ import annotations
 
+import itertools
 import math
 import struct
 from collections.abc import Iterator, Mapping, Sequence
@@ -24,6 +25,7 @@ from workers.engines.search.wire import AS_IT_IS, RELATIONS, SHAPE, STEM, Patter
 
 ALL_FIELDS = (1 << 64) - 1
 EXPANSIONS_MAX = 1000  # a pattern that matches more terms gives all of its documents the same score
+CHOICES_MAX = 1024  # combinations of word forms that SLOP and INORDER try
 OTHER_FORM = 0.5  # what an occurrence of another form counts, beside 1 for the word as the query has it
 PLAIN_CHARS_MAX = 64  # ASCII words up to this length are simply lower-cased, under all text rules.
 HOW = {
@@ -189,11 +191,33 @@ class QueryPlan:
 
     def _compile_synonyms(self, nodes: Sequence[Node], weight: float) -> list[QueryCondition]:
         """Compiles a word, which comes first, with its synonyms as further forms."""
-        words, forms = [self._fold_word_case(node.words[0]) for node in nodes], Forms()
-        for node, word in zip(nodes, words, strict=True):
-            for text, (documents, fields) in self._forms(node, word).items():
+        return self._compile_word(self._fold_word_case(nodes[0].words[0]), self._forms_of_all(nodes), weight)
+
+    def _forms_of_all(self, nodes: Sequence[Node]) -> Forms:
+        forms = Forms()
+        for node in nodes:
+            for text, (documents, fields) in self._forms(node, self._fold_word_case(node.words[0])).items():
                 forms[text] = documents, fields | forms.get(text, (0, 0))[1]
-        return self._compile_word(words[0], forms, weight)
+        return forms
+
+    def _compile_near_words(self, node: Node, weight: float) -> list[QueryCondition]:
+        """Compiles the words of SLOP or INORDER. They score as usual, and one choice of their forms must be near."""
+        words = [child for child in node.children if not self._is_stopword(child)]
+        forms = [self._forms_of_all(word.children or [word]).items() for word in words]
+        if math.prod(map(len, forms)) > CHOICES_MAX:
+            raise QueryError("ERR these words have too many forms for SLOP and INORDER: use fewer, or VERBATIM")
+        phrases = [
+            _phrase_of(
+                node,
+                [
+                    [QueryCondition(lib.ND_NODE_TERM, text=text, fields=fields, weight=0.0)]
+                    for text, (_, fields) in choice
+                ],
+            )
+            for choice in itertools.product(*forms)
+        ]
+        scored = [self._compile_node(word, weight) for word in words]
+        return _combine_conditions(lib.ND_NODE_AND, [*scored, _match_any(phrases)]) if words else _match_nothing()
 
     def _compile_node(self, node: Node, weight: float) -> list[QueryCondition]:
         weight *= float(node.attributes.get("$weight", 1))
@@ -203,14 +227,12 @@ class QueryPlan:
             case "term":
                 word = self._fold_word_case(node.words[0])
                 return self._compile_word(word, self._forms(node, word), weight)
+            case "phrase" if node.children and self._schema.language != CHINESE:
+                return self._compile_near_words(node, weight)
             case "phrase":
                 texts = [text for text in map(self._fold_word_case, node.words) if text not in self._stopwords]
                 words = [self._compile_word(text, self._exact_form(node, text), weight) for text in texts]
-                if not words:
-                    return _match_nothing()
-                anyhow = node.attributes.get("$inorder", "").lower() == "false"
-                slop = max(0.0, float(node.attributes.get("$slop", 0)))
-                return _combine_conditions(lib.ND_NODE_PHRASE, words, slop, float(anyhow))
+                return _phrase_of(node, words) if words else _match_nothing()
             case "empty":
                 heads = [
                     bytes([TAG_MARK, self._schema.field_number(name) + 1]) for name in self._checked_field_names(node)
@@ -320,6 +342,12 @@ def _combine_conditions(
     op: int, parts: Sequence[list[QueryCondition]], low: float = 0.0, high: float = 0.0
 ) -> list[QueryCondition]:
     return [QueryCondition(op, 1 + sum(map(len, parts)), low=low, high=high), *(row for part in parts for row in part)]
+
+
+def _phrase_of(node: Node, words: Sequence[list[QueryCondition]]) -> list[QueryCondition]:
+    anyhow = node.attributes.get("$inorder", "").lower() == "false"
+    slop = max(0.0, float(node.attributes.get("$slop", 0)))
+    return _combine_conditions(lib.ND_NODE_PHRASE, words, slop, float(anyhow))
 
 
 def _match_any(parts: Sequence[list[QueryCondition]]) -> list[QueryCondition]:

@@ -495,8 +495,9 @@ def apply_slop(tree: Node, slop: int, inorder: bool) -> Node:
     parts = list[Node]()
     for fields in dict.fromkeys(child.fields for child in wordy):
         terms = [child for child in wordy if child.fields == fields]
-        words = [term.words[0] for term in terms]
-        phrase = Node("phrase", tuple(words if inorder else dict.fromkeys(words)), fields=fields, attributes=attributes)
+        near = tuple(terms if inorder else {term.words: term for term in terms}.values())
+        words = tuple(term.words[0] for term in near)
+        phrase = Node("phrase", words, children=near, fields=fields, attributes=attributes)
         parts += terms if len(terms) == 1 else [phrase]
     return replace(tree, children=(*parts, *(child for child in children if not has_words(child))))
 
