@@ -9,6 +9,9 @@
 #define SCRATCH_KEEP (1u << 20)
 #define ERROR_TEXT_MAX 4096
 
+static const char CHANGED_VARIABLES[] = "ERR the function changed a variable of its library and was rolled back: "
+                                        "keep state in keys, and declare other variables inside the function";
+
 nd_vm *vm_now;
 
 /* ---- memory outside of the interpreter's ---- */
@@ -148,7 +151,9 @@ static void push_string_array(lua_State *L, const nd_arg *v, uint32_t n)
 static int run_script(lua_State *L)
 {
     const nd_vm_run *run = vm_now->run;
+    const uint64_t variables = vm_now->is_function ? vm_hash_library_variables(L) : 0;
     if (vm_now->is_function) {
+        lua_pushvalue(L, 1);
         push_string_array(L, run->keys, run->keys_n);
         push_string_array(L, run->args, run->args_n);
         lua_call(L, 2, 1);
@@ -164,6 +169,11 @@ static int run_script(lua_State *L)
     vm_set_execution_context(VM_HOST);
     vm_write_value(L, vm_now->out);
     vm_set_execution_context(VM_LUA);
+    if (vm_now->is_function) { /* the next run starts from the image again, so a change would be lost */
+        lua_settop(L, 1);
+        if (vm_hash_library_variables(L) != variables)
+            vm_now->over = CHANGED_VARIABLES;
+    }
     return 0;
 }
 

@@ -94,6 +94,9 @@ bool vm_parse_flag(const char *name, uint32_t *flag); /* parses a flag of #!lua 
 /* vm_library.c: compiles a function, and leaves only it on the stack. Returns NULL or an error. */
 const char *vm_compile_function(nd_vm *vm, const nd_arg *text, uint32_t *flags);
 
+/* vm_variables.c: hashes the variables of its library that a function can reach. It must be alone on the stack. */
+uint64_t vm_hash_library_variables(lua_State *L);
+
 /* Converts to an integer. NaN and out-of-range values become INT64_MIN, as on the processors that Redis runs on. */
 static inline int64_t vm_to_integer(double v) { return fabs(v) < 0x1p63 ? (int64_t)v : INT64_MIN; }
 

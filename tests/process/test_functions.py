@@ -101,3 +101,26 @@ def test_they_run_over_keys_of_all_workers_and_outlive_deaths(two_workers: Node,
     assert done.returncode == 0, done.stderr
     with Node(tmp_path) as other, other.start().client() as client:
         assert client.fcall("both", 2, "a:1", "b:1") == 4
+
+
+@pytest.mark.parametrize(
+    ("body", "is_refused"),
+    [
+        ("last = last + 1", True),
+        ("count()", True),
+        ("state.seen[keys[1]] = true", True),
+        ("state.name = 'other'", True),
+        ("last = last + 1 last = last - 1", False),
+        ("local own = {state, count} own[3] = state.name .. last collectgarbage()", False),
+    ],
+)
+def test_a_function_that_changes_its_library_is_rolled_back(two_workers: Node, body: str, is_refused: bool) -> None:
+    library = f"""#!lua name=stateful
+        local last, state = 0, {{seen = {{}}, name = 'first'}}
+        local function count() last = last + 1 end
+        redis.register_function('stateful', function(keys) {body} return redis.call('INCR', keys[1]) end)"""
+    with RawConnection(two_workers.port) as client:
+        client.pipeline([(b"DEL", b"calls"), (b"FUNCTION", b"LOAD", b"REPLACE", library.encode())])
+        reply = client.run(b"FCALL", b"stateful", b"1", b"calls")
+        assert b"changed a variable" in reply if is_refused else reply == b":1\r\n"
+        assert client.run(b"EXISTS", b"calls") == b":%d\r\n" % (not is_refused)
