@@ -59,6 +59,17 @@ def test_no_reader_sees_half_a_transaction(cluster):
     assert any(retried(cluster, 1, lambda client: client.mget([f"account:{n}" for n in range(ACCOUNTS)])))
 
 
+def test_latest_reaches_a_source_that_another_node_leads(cluster):
+    with redis.Redis(port=cluster.port(1)) as client:
+        for number in range(8):
+            source, target = f"meter:{number}", f"hourly:{number}"
+            client.ts().create(source), client.ts().create(target)
+            client.ts().createrule(source, target, "sum", 3_600_000)
+            client.ts().add(source, 1000, 7)
+            assert client.ts().get(target, latest=True) == (0, 7.0)
+            client.delete(source, target)
+
+
 def test_two_nodes_serve_all_keys_when_the_third_is_killed(cluster):
     write_keys(cluster, 3, b"before")
     with transfers([cluster.port(1), cluster.port(2)]) as done:

@@ -54,7 +54,7 @@ ROWS = (
     row("nd.ts.unsent", 931, 3, "readonly", "1.0.0", "Returns the buckets that a rule's target has not received yet.",
         function="nd_ts_unsent", keys=READ, more_flags=Flag.INTERNAL, level=8),
     row("nd.ts.coming", 932, -2, "readonly", "1.0.0", "Returns the source of a series, or the open bucket of a rule.",
-        function="nd_ts_coming", keys=READ, more_flags=Flag.INTERNAL, level=8),
+        function="nd_ts_coming", keys=READ, more_flags=Flag.INTERNAL | Flag.LEADER, level=8),
     row("nd.ts.ends", 661, 3, "readonly", "1.0.0", "Says what a series is to another one.", function="nd_ts_ends",
         keys=READ, more_flags=Flag.INTERNAL),
     row("nd.ts.fed", 662, 3, "write", "1.0.0", "Says which series in another vShard fills this one.",
