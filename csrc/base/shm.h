@@ -92,7 +92,7 @@ typedef struct nd_proc_mem {
 _Static_assert(sizeof(nd_proc_mem) == 256 && offsetof(nd_proc_mem, sleeping) == 128, "shared layout");
 
 nd_proc_mem *nd_shm_process_entry(nd_shm *shm, uint32_t process);
-uint64_t *nd_shm_script_time(nd_shm *shm); /* the latest TIME of a script, which all workers update atomically */
+uint64_t *nd_shm_script_time(nd_shm *shm); /* the latest TIME, which all workers update atomically */
 nd_ring_mem *nd_shm_ring(nd_shm *shm, uint32_t from, uint32_t to);
 nd_routing_table_mem *nd_shm_routing_table(nd_shm *shm);
 uint64_t nd_shm_process_table_version(const nd_shm *shm); /* changes with every change of the process table */

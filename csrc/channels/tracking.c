@@ -398,6 +398,11 @@ static bool should_track_command(const tracker *k, uint32_t command_flags)
     return !((k->flags & ND_TRACK_OPTOUT) && caching);
 }
 
+bool tracking_covers_script_keys(const conn *c)
+{
+    return c->tracker && !(c->tracker->flags & ND_TRACK_BCAST) && should_track_command(c->tracker, ND_CMD_SCRIPT);
+}
+
 static void track_read(nd_engine *e, const conn *c, const nd_arg *key)
 {
     const nd_arg name = nd_db_strip_prefix(key);

@@ -57,6 +57,8 @@ void tracking_on_key_change(nd_engine *e, const nd_arg *key);
 void tracking_on_flushdb(nd_engine *e);        /* a database was emptied */
 void tracking_on_missed_changes(nd_engine *e); /* changes may have been missed */
 
+/* Whether the keys of the connection's next script are tracked by name. */
+bool tracking_covers_script_keys(const conn *c);
 /* Tracks the keys that a dispatched command reads. */
 void tracking_record_reads(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 /* Track the keys of a command, or of a script, in a transaction. */

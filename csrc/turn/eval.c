@@ -3,6 +3,7 @@
 #include "base/long_work.h"
 #include "base/num.h"
 #include "base/slot.h"
+#include "channels/tracking.h"
 #include "clients/admission.h"
 #include "clients/backpressure.h"
 #include "clients/moved.h"
@@ -189,6 +190,7 @@ const char *eval_parse(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg
                           .db = c->db,
                           .flags = (reads_only ? CALL_READS_ONLY : 0) | (is_fcall(row) ? CALL_FUNCTION : 0) |
                                    (is_evalsha(row) ? CALL_BY_HASH : 0),
+                          .is_tracked = tracking_covers_script_keys(c),
                           .argc = argc - 3,
                           .argv = argv + 3};
     if (is_fcall(row) && !(call->script = find_script(e, row, &argv[1], &error)))
@@ -294,6 +296,11 @@ void nd_engine_set_script_time_limit(nd_engine *e, uint32_t cpu_ms)
     e->script->cpu_ms = cpu_ms;
     if (e->script->vm)
         nd_vm_set_cpu_limit(e->script->vm, cpu_ms);
+}
+
+uint64_t nd_engine_next_time_us(nd_engine *e)
+{
+    return speculate_next_time_us(e, (int64_t)(nd_clock_ns(CLOCK_REALTIME) / 1000000));
 }
 
 static void keep_alive_if_due(void *engine)

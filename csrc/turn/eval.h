@@ -15,6 +15,8 @@
 /* cffi:begin */
 /* Limits the CPU time for running or compiling a script. */
 void nd_engine_set_script_time_limit(nd_engine *e, uint32_t cpu_ms);
+/* Returns the reply to TIME. On one node, it rises together with the times that scripts get. */
+uint64_t nd_engine_next_time_us(nd_engine *e);
 /* Before the first script: keep_alive(ctx) is called about every 100 ms while one runs. It must not call the engine. */
 void nd_engine_script_keep_alive(nd_engine *e, void (*keep_alive)(void *), void *ctx);
 /* Caches a script, and puts its hash in `sha`. Returns NULL, or a compile error that is valid until the next call. */

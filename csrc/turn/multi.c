@@ -16,6 +16,7 @@
 #include "groups/coordinator/fan_out.h"
 #include "groups/coordinator/intake.h"
 #include "groups/scripts/keyspace.h"
+#include "groups/scripts/multikey.h"
 #include "groups/txn/element_move.h"
 #include "groups/local/txn.h"
 #include "groups/rows/watch.h"
@@ -34,6 +35,8 @@
 static const char TOO_LONG[] = "ERR this transaction is longer than 17 MiB: send it in several parts";
 static const char FLUSHES_BESIDE_SCRIPTS[] =
     "ERR FLUSHALL and FLUSHDB cannot be in a transaction with scripts, or with SORT over several slots";
+static const char LISTS_BETWEEN_WRITES[] =
+    "ERR KEYS, SCAN, DBSIZE and RANDOMKEY cannot be between the writes of a transaction: put them first or last";
 
 typedef struct multi {
     bytes commands, watches; /* encoded as in txn_request */
@@ -46,6 +49,7 @@ typedef struct multi {
     bool scripts; /* the transaction has a script, or a command that runs like one */
     bool flushes; /* the transaction has FLUSHALL or FLUSHDB */
     bool flushes_database_0;
+    bool lists_after_write;       /* Python answers such a listing after all writes, so no further one may follow */
     python_queue python_commands; /* the commands that Python answers */
     uint8_t db;                   /* the connection's database at MULTI */
     list malformed;               /* offsets of commands with a wrong key count, which any worker can refuse */
@@ -423,6 +427,10 @@ static void append_encoded_command(nd_engine *e, conn *c, const nd_cmdrow *row, 
         refuse_command(e, c, TOO_LONG);
         return;
     }
+    if (m->lists_after_write && (row->flags & ND_CMD_WRITE)) {
+        refuse_command(e, c, LISTS_BETWEEN_WRITES);
+        return;
+    }
     log_encode(&m->commands, row->id, (uint16_t)vshard, argv, argc);
     m->n++;
     m->writes |= (row->flags & ND_CMD_WRITE) != 0;
@@ -506,6 +514,7 @@ static bool queue_python_command(nd_engine *e, conn *c, const nd_cmdrow *row, co
         return refuse_command(e, c, TOO_LONG);
     python_queue_add(&m->python_commands, row, argv, argc, c->db | (m->writes ? QUEUED_AFTER_WRITE : 0),
                      m->n + m->python_commands.n);
+    m->lists_after_write |= m->writes && multikey_is_keyspace_command(row);
     if (command_has_name(row, "select"))
         apply_queued_select(c, &argv[1]);
     if (command_has_name(row, "script|load")) { /* a later EVALSHA must find the script */

@@ -57,6 +57,10 @@ class ScriptCache:
         lib.nd_engine_script_keep_alive(self._engine.handle, lib.nd_script_runs_on, self._keep_alive)
         lib.nd_engine_set_script_time_limit(self._engine.handle, cpu_ms)
 
+    def next_time_us(self) -> int:
+        """The reply to TIME, which is in order with those that this node's scripts get."""
+        return int(lib.nd_engine_next_time_us(self._engine.handle))
+
     def load(self, text: bytes) -> LoadResult:
         error = lib.nd_engine_script_load(self._engine.handle, text, len(text), self._hash)
         return LoadResult(b"", ffi.string(error).decode("latin-1")) if error else LoadResult(ffi.string(self._hash), "")

@@ -168,13 +168,13 @@ def test_an_element_moves_within_a_worker_without_locks(node, client):
 
 @pytest.mark.parametrize("named", [[], ["count"], OTHERS], ids=["no key", "one key", "distributed"])
 def test_a_script_gets_a_list_of_keys_only_if_it_reaches_keys(client, named):
-    script = "local n = redis.call('incr', 'count') if n == 1 then return #redis.call('keys', '*') end return -n"
+    script = "local n = redis.call('incr', 'count') if n == 1 then return #redis.call('keys', '?') end return -n"
 
     def calls():
         return int(re.search(r"cmdstat_eval:calls=(\d+)", client.info("commandstats"))[1])
 
     client.mset(dict.fromkeys(OTHERS, 1))
-    assert client.eval(script, len(named), *named) in (8, 9), "the list may date from just before the script"
+    assert client.eval(script, len(named), *named) == len(OTHERS)
     before = calls()
     assert client.eval(script, len(named), *named) == -2, "the first attempt has left its increment"
     assert calls() == before + 1, "a dry run, which sees no keys, has fetched a list and sent the script again"

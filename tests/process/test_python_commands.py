@@ -24,7 +24,7 @@ def test_many_commands_that_arrive_in_one_turn_are_all_answered(tmp_path):
         before, worker = node.metric("python_commands_total"), node.pids()["worker-0"]
         os.kill(worker, signal.SIGSTOP)
         for client in clients:
-            client.sendall(encode("SAVE"))
+            client.sendall(encode("SELECT", "0"))
         os.kill(worker, signal.SIGCONT)
         assert [client.recv(100) for client in clients] == [b"+OK\r\n"] * len(clients)
         assert node.metric("python_commands_total") >= before + len(clients)

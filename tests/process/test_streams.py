@@ -150,7 +150,6 @@ def test_everything_is_there_after_a_crash(node: Node) -> None:
         node.start()
         with RawConnection(node.port) as after:
             assert after.run(*asked) == told and untimed(told) != told
-            after.run(b"BGSAVE")
 
 
 def test_plus_on_an_empty_stream_waits_for_all_that_comes(node: Node) -> None:

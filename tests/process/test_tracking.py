@@ -280,3 +280,15 @@ def test_an_invalidation_precedes_the_replies_to_commands_sent_after_the_write(n
             writer.run(b"SET", key, b"new") if number % 3 else writer.run(b"MSET", key, b"new", b"beside", b"1")
             reader.socket.sendall(encode([b"PING"]))
             assert [reader.next() for _ in range(2 + len(owed))][-1] == b"+PONG\r\n"
+
+
+def test_a_tracked_script_may_read_only_its_declared_keys(node):
+    script = b"return redis.call('EXISTS', 'price')"
+    with RawConnection(node.port) as client:
+        client.pipeline([(b"HELLO", b"3"), (b"CLIENT", b"TRACKING", b"ON", b"OPTIN")])
+        for declared in [b"0"], *([b"1", b"other:%d" % number] for number in range(8)):  # on both workers
+            assert client.run(b"EVAL_RO", script, *declared) == b":0\r\n"
+            client.run(b"CLIENT", b"CACHING", b"YES")
+            assert b"only the keys that it declares" in client.run(b"EVAL_RO", script, *declared)
+        client.run(b"CLIENT", b"CACHING", b"YES")
+        assert client.run(b"EVAL_RO", script, b"2", b"other", b"price") == b":0\r\n"

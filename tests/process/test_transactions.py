@@ -206,13 +206,15 @@ def inside(sent: list[Command]) -> bool:
 
 @pytest.mark.parametrize("resp", [b"2", b"3"])
 def test_watched_keys_as_in_redis(any_node: Node, redis_port: int, resp: bytes) -> None:
-    """The other client writes between WATCH and EXEC; a write that leaves a key as it was is no change."""
+    """The other client writes between WATCH and EXEC; a write of the same value counts as a change."""
     rng = random.Random(chosen("run"))
     changes: list[Command] = [
         *((b"INCR", key) for key in SPREAD[:4]),
         *((b"DEL", key) for key in SPREAD[:4]),
         *((b"SETNX", key, b"1") for key in SPREAD[:4]),
         *((b"PERSIST", key) for key in SPREAD[:4]),
+        *((b"SET", key, b"1") for key in SPREAD[:4]),
+        (b"MSET", SPREAD[0], b"1", SPREAD[1], b"1"),
         (b"MULTI",),
         (b"EXEC",),
         (b"MSET", SPREAD[0], b"%d", SPREAD[1], b"%d"),
@@ -242,6 +244,73 @@ def test_watched_keys_as_in_redis(any_node: Node, redis_port: int, resp: bytes) 
         assert answers[0] == answers[1], (watched, between, after)
     for one in (*watchers, *writers):
         one.close()
+
+
+EQUAL_WRITES = """SET k 1: SET k 1, SET k 1 XX, SET k 1 NX, SET k 1 KEEPTTL, GETSET k 1, INCRBY k 0, INCRBYFLOAT k 0
+SET k 1: SETRANGE k 0 1, SETRANGE k 0 "", MSET k 1, MSET k 1 {k}b 2, MSET k 1 far 2
+SET k 1: MSETNX k 1, SETBIT k 0 0
+SET k 1: PERSIST k, GETEX k, COPY {k}same k REPLACE, RENAME {k}same k, RENAME k k, BITOP OR k k, DEL {k}b
+SET k 1 EXAT 4100000000: EXPIREAT k 4100000000, EXPIREAT k 4100000000 NX, GETEX k EXAT 4100000000
+HSET k f 1: HSET k f 1, HMSET k f 1, HSETNX k f 1, HINCRBY k f 0, HINCRBYFLOAT k f 0, HDEL k g
+SADD k m: SADD k m, SREM k x, SUNIONSTORE k k, SMOVE k k m
+ZADD k 1 m: ZADD k 1 m, ZINCRBY k 0 m, ZREM k x, ZUNIONSTORE k 1 k
+RPUSH k e: LSET k 0 e, LREM k 0 x, SORT k ALPHA STORE k"""
+
+
+def test_writes_that_leave_a_watched_key_as_it_was_abort_as_in_redis(any_node: Node, redis_port: int) -> None:
+    def aborts(port: int, *commands: str) -> list[bool]:
+        first, write = ([word.strip('"').encode() for word in command.split()] for command in commands)
+        script = b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"k", *write
+        with RawConnection(port) as watcher, RawConnection(port) as writer:
+            outcomes = []
+            for sent in [write], [(b"MULTI",), write, (b"INCR", b"far"), (b"EXEC",)], [script]:
+                writer.pipeline([(b"DEL", b"k", b"{k}b"), (b"MSET", b"same", b"1", b"{k}same", b"1"), first])
+                watcher.run(b"WATCH", b"k")
+                writer.pipeline(sent)
+                outcomes.append(watcher.pipeline([(b"MULTI",), (b"PING",), (b"EXEC",)])[-1] == b"*-1\r\n")
+            return outcomes
+
+    lines = [line.split(": ") for line in EQUAL_WRITES.splitlines()]
+    pairs = [(first, write) for first, writes in lines for write in writes.split(", ")]
+    differing = [pair for pair in pairs if aborts(any_node.port, *pair) != aborts(redis_port, *pair)]
+    assert not differing, str(differing)
+
+
+def test_json_mset_that_fails_changes_no_document(any_node: Node) -> None:
+    with any_node.client() as client:
+        client.flushall()
+        for missing in SPREAD[1:]:
+            client.execute_command("JSON.MSET", SPREAD[0], "$", '{"cents":100}', "other", "$", "1")
+            with pytest.raises(redis.ResponseError, match="root"):
+                client.execute_command("JSON.MSET", SPREAD[0], "$.cents", 70, missing, "$.cents", 30)
+            assert client.json().mget([SPREAD[0], "other"], "$") == [[{"cents": 100}], [1]]
+
+
+def test_a_listing_sees_the_writes_before_it_or_is_refused(two_workers: Node) -> None:
+    with two_workers.client() as client:
+        client.flushall()
+        assert client.pipeline().dbsize().set("job:1", 1).keys("job:*").execute() == [0, True, [b"job:1"]]
+        with pytest.raises(redis.ResponseError, match="between the writes"):
+            client.pipeline().set("job:2", 1).dbsize().delete("job:1").execute()
+        for listing in "'KEYS', 'job:*'", "'SCAN', 0", "'DBSIZE'", "'RANDOMKEY'":
+            with pytest.raises(redis.ResponseError, match="own writes"):
+                client.eval(f"redis.call('SET', KEYS[1], 1) return redis.call({listing})", 1, "job:3")
+        assert client.eval("redis.call('SET', KEYS[1], 1) return redis.call('KEYS', 'job:*')", 1, "a") == [b"job:1"]
+
+
+def test_time_rises_across_scripts_and_commands(two_workers: Node) -> None:
+    with two_workers.client() as client:
+        times = []
+        for key in SPREAD * 20:
+            in_script = client.eval("redis.call('INCR', KEYS[1]) return redis.call('TIME')", 2, b"t" + key, "far")
+            times += [tuple(map(int, in_script)), client.time()]
+        assert times == sorted(times)
+
+
+def test_commands_that_promise_a_dump_file_are_refused(two_workers: Node) -> None:
+    with RawConnection(two_workers.port) as client:
+        for command in b"SAVE", b"BGSAVE":
+            assert b"writes no dump.rdb" in client.run(command)
 
 
 @pytest.mark.parametrize("workers", [1, 2])

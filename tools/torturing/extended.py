@@ -134,8 +134,7 @@ class ExtendedTypeCommands:
     def _random_json_command(self, rng: random.Random) -> Command:
         key, path, value = _random_key(rng, b"json"), rng.choice(PATHS), json.dumps(_random_json(rng)).encode()
         if rng.random() < 0.2:
-            # JSON.MSET is not all-or-none across slots when one key has another type, so it has keys of its own.
-            pair = (b"JSON.MSET", b"{t}pair0", b"$", _random_document(rng), b"{t}pair1", b"$", _random_document(rng))
+            pair = (b"JSON.MSET", key, b"$", _random_document(rng), _random_key(rng, b"json"), path, value)
             return pair if rng.random() < 0.2 else (b"JSON.SET", key, b"$", _random_document(rng))
         return rng.choice(
             (

@@ -18,7 +18,7 @@ ROWS = (
         function="json_mget",
         keys=READ, at=(1, -2, 1), more_flags=Flag.VALUE | Flag.SPLIT),
     row("json.mset", 603, -4, "write denyoom", "2.6.0", "Sets values in several documents.", function="json_mset",
-        keys=WRITE, at=(1, -1, 3), more_flags=Flag.GROWS | Flag.SPLIT),
+        keys=WRITE, at=(1, -1, 3), more_flags=Flag.GROWS),
     row("json.merge", 604, 4, "write denyoom", "2.6.0", "Merges an object into values; null removes members.",
         function="json_merge", keys=CHANGE, more_flags=Flag.GROWS),
     row("json.del", 605, -2, "write", "1.0.0", "Deletes values; returns how many.", function="json_del",

@@ -128,6 +128,7 @@ const char *txn_find_groups_and_size(nd_engine *e, txn *t)
 {
     command c;
     const char *error = NULL;
+    bool borrows = false;
     t->size = 0;
     t->any_flags = 0;
     t->all_flags = UINT32_MAX;
@@ -142,6 +143,7 @@ const char *txn_find_groups_and_size(nd_engine *e, txn *t)
         if (t->ask.is_run && follows_write && !e->locked_n) /* it has the same vShard */
             continue;
         t->tried |= c.row == e->call_row || is_pipeline_separator(&c);
+        borrows |= needs_workspace(&c);
         if (c.vshard != ND_VSHARD_NONE)
             error = add_command_group_and_size(e, t, &c);
         else if ((t->ask.n == 1 || t->tried) && is_cross_vshard_list_or_set_move(&c))
@@ -154,6 +156,8 @@ const char *txn_find_groups_and_size(nd_engine *e, txn *t)
             error = add_command_group_and_size(e, t, &part);
         }
     }
+    if (!error && borrows && !t->tried) /* the last release sends JSON.MSET here, since it divides that by key */
+        return TXN_DISTRIBUTED;
     t->size = t->ask.is_run ? t->ask.commands.len : t->size;
     t->writes |= t->tried; /* a speculative run may write; that is known only afterwards */
     if (!error)

@@ -21,8 +21,8 @@
 typedef struct call_header { /* its encoding is its layout in memory */
     uint32_t keys_n;
     uint8_t db, flags;
-    uint16_t found_n; /* undeclared keys after the arguments */
-    uint32_t unused;  /* always 0 */
+    uint16_t found_n;    /* undeclared keys after the arguments */
+    uint32_t is_tracked; /* as in script_call */
 } call_header;
 
 _Static_assert(sizeof(call_header) == CALL_HEAD_BYTES, "the header travels between nodes");

@@ -55,7 +55,8 @@ uint32_t call_encode(nd_engine *e, const script_call *call, uint8_t head[CALL_HE
         s->argv_cap = argc;
     }
     const uint8_t flags = call->flags | (call->lists.len ? CALL_LISTS : 0);
-    call_header_put(head, &(call_header){.keys_n = call->keys_n, .db = call->db, .flags = flags});
+    call_header_put(
+        head, &(call_header){.keys_n = call->keys_n, .db = call->db, .flags = flags, .is_tracked = call->is_tracked});
     s->argv[0] = command_name_arg(e->call_row);
     s->argv[1] = (nd_arg){head, CALL_HEAD_BYTES};
     s->argv[2] = call->user ? call->user->form : (nd_arg){(const uint8_t *)"", 0};
@@ -83,6 +84,7 @@ const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_
                           .user = user,
                           .db = header.db,
                           .flags = header.flags & ~CALL_LISTS,
+                          .is_tracked = header.is_tracked != 0,
                           .keys_n = header.keys_n,
                           .argc = argc - CALL_FIXED - call_extra_arguments(&header),
                           .argv = argv + CALL_FIXED};

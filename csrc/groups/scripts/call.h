@@ -15,6 +15,7 @@ typedef struct script_call {
     nd_script *script;
     nd_acl_user *user; /* each command is checked against this user's ACL rules; NULL allows all */
     uint8_t db, flags;
+    bool is_tracked;       /* the client may cache the reply until one of the declared keys changes */
     uint32_t keys_n, argc; /* argc counts the keys and the other arguments */
     const nd_arg *argv;
     nd_arg lists; /* prefetched replies to KEYS, SCAN and DBSIZE (keyspace.h) */

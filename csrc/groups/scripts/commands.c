@@ -18,6 +18,7 @@
 #define MERGED_BYTES 4194304        /* a merged pipeline stops after this many bytes of replies and writes */
 
 static const char TOO_MUCH[] = "ERR the script writes too much and was rolled back: do less in one script";
+static const char UNTRACKED[] = "ERR with CLIENT TRACKING, a script may read only the keys that it declares";
 
 /* ---- redis.call ---- */
 
@@ -86,6 +87,30 @@ static bool has_long_key(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc
     return false;
 }
 
+/* Scripts mostly use their keys in order, so the search begins at the last hit. */
+static bool is_declared(script_run *t, const nd_arg *key)
+{
+    for (uint32_t i = 0; i < t->call->keys_n; i++) {
+        const uint32_t at = (t->last_declared + i) % t->call->keys_n;
+        if (nd_bytes_equal(&t->call->argv[at], key)) {
+            t->last_declared = at;
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The client's worker tracks keys before the script runs, so it knows only the declared ones. */
+static bool reads_untracked_key(script_run *t, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    if (!t->call->is_tracked || !(row->flags & ND_CMD_READ))
+        return false;
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
+        if (!is_declared(t, &argv[k]))
+            return true;
+    return false;
+}
+
 /* Defers a PUBLISH until the script's writes are applied. Replies with the present number of subscribers. */
 static nd_called publish_later(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
@@ -100,7 +125,8 @@ static nd_called run_keyed_command(nd_engine *e, const nd_cmdrow *row, const nd_
                                    nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
 {
     script_run *t = &e->script->run;
-    const char *wrong = databases_prefix_keys(e, t->db, row, &argv, argc);
+    const char *wrong =
+        reads_untracked_key(t, row, argv, argc) ? UNTRACKED : databases_prefix_keys(e, t->db, row, &argv, argc);
     if (!wrong)
         wrong =
             has_long_key(row, argv, argc) ? e->texts[ND_TEXT_KEY_TOO_LONG] : sql_owned_key_error(e, row, argv, argc);
@@ -108,6 +134,7 @@ static nd_called run_keyed_command(nd_engine *e, const nd_cmdrow *row, const nd_
         speculate_abort_with_refusal(e, wrong);
         return ND_CALL_ENDS;
     }
+    keyspace_note_command(t, row, argv, argc);
     return t->setup.mode->run_call(e, &(command){row, ND_VSHARD_NONE, argc, argv}, reply, error);
 }
 
@@ -214,6 +241,7 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
     t->call = c;
     t->db = c->db;
     t->time_us = 0;
+    t->follows_write = t->has_written;
     t->randomkey_calls = t->scan_calls = 0;
     t->suspended_ns = 0;
     const size_t begun = t->answer.len;

@@ -30,6 +30,8 @@ static const char NEEDS_LIST[] = "-ND.UNLISTED \x01";
 static const char NOT_LISTED[] =
     "ERR with several workers, a script must call KEYS, SCAN, DBSIZE and RANDOMKEY by name, at most 64 times; in a "
     "pipeline or MULTI, their patterns must not depend on what it reads";
+static const char OUTDATED[] =
+    "ERR with several workers, KEYS, SCAN, DBSIZE and RANDOMKEY cannot see a script's own writes: call them first";
 
 /* ---- key lists: pairs of a request and its reply, each after a u32 length; the last reply may be pending ---- */
 
@@ -214,6 +216,8 @@ void keyspace_end_script(script_run *t)
         next = t->scans->next;
         free(t->scans);
     }
+    free(t->written_keys.p);
+    t->written_keys = (bytes){0};
 }
 
 static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *range, nd_reply *reply)
@@ -315,8 +319,40 @@ bool keyspace_try_reply(nd_engine *e, const command *c, nd_reply *reply, bytes *
     return true;
 }
 
+void keyspace_note_command(script_run *t, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    if (!t->call->script->lists || !(row->flags & ND_CMD_WRITE))
+        return;
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
+        if (nd_cmdrow_writes_key(row, n))
+            append_list_field(&t->written_keys, argv[k].ptr, argv[k].len);
+}
+
+/* Whether the writes so far may have changed the command's result. A SCAN that is under way may miss them. */
+static bool is_outdated(const script_run *t, const command *c)
+{
+    nd_arg pattern = text_arg("*"), key;
+    if (c->row->traits & ND_TRAIT_LISTS_KEYS) {
+        pattern = c->argv[1];
+    } else if (c->row->traits & ND_TRAIT_SCANS_KEYS) {
+        if (!cmd_is_word(&c->argv[1], "0") || parse_scan_options(c->argv, c->argc, &pattern, &key, &(int64_t){1}))
+            return false;
+    }
+    const nd_arg written = bytes_view(&t->written_keys);
+    for (size_t at = 0; next_list_field(&written, &at, &key);) {
+        const nd_arg name = nd_db_strip_prefix(&key);
+        if (nd_db_of_key(&key) == t->db && cmd_glob(pattern.ptr, pattern.len, name.ptr, name.len))
+            return true;
+    }
+    return t->follows_write;
+}
+
 nd_called keyspace_reply_from_prefetch(nd_engine *e, const command *c, nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
 {
+    if (is_outdated(&e->script->run, c)) {
+        speculate_abort_with_refusal(e, OUTDATED);
+        return ND_CALL_ENDS;
+    }
     bytes wanted = {0};
     const bool is_missing = !keyspace_try_reply(e, c, reply, &wanted);
     const bool may_restart = e->script->run.call->flags & CALL_UNLISTED;

@@ -4,7 +4,7 @@
  * therefore fetched in advance. A dry run on an empty scratch store (key_cache.h) reveals which lists the script needs;
  * Python builds each as it does for KEYS, and the script receives them with its arguments. So the lists date from just
  * before the script, and the script must call these commands by name. Each call of RANDOMKEY has a list of its
- * own, with one key.
+ * own, with one key. A script is refused if its own writes may have outdated a list.
  *
  * Many scripts mention KEYS in a branch that they seldom take. So a script that is its connection's only outstanding
  * command first runs "unlisted": without a dry run or lists. If it reaches such a command it is undone, and the
@@ -46,5 +46,7 @@ bool keyspace_try_reply(nd_engine *e, const command *c, nd_reply *reply, bytes *
 /* Likewise, but restarts the script for a missing result, or else refuses the command. */
 nd_called keyspace_reply_from_prefetch(nd_engine *e, const command *c, nd_reply *reply,
                                        char error[ND_CALL_ERROR_BYTES]);
-void keyspace_end_script(script_run *t); /* frees what its calls of SCAN have kept */
+/* Notes the keys that a script's command writes, since the prefetched results do not show that. */
+void keyspace_note_command(script_run *t, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
+void keyspace_end_script(script_run *t); /* frees what was kept for its listings */
 #endif

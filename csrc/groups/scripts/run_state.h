@@ -66,6 +66,9 @@ typedef struct script_run { /* the worker keeps one, with its buffers, for all r
     uint8_t db;               /* SELECT may have changed it */
     uint64_t time_us;         /* its TIME, or 0 */
     struct scan_order *scans; /* the lists that it has scanned (keyspace.c) */
+    bytes written_keys;       /* the keys that it has written, if it lists keys (keyspace.c) */
+    bool follows_write;       /* its transaction has written before it */
+    uint32_t last_declared;   /* where the last search among its declared keys ended */
     uint32_t randomkey_calls;
     uint32_t scan_calls; /* how many prefetched steps of SCAN it has used */
     uint64_t suspended_ns;

@@ -106,7 +106,9 @@ void changes_before_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
     const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at);
     before->count = nd_store_count(e->store, vshard);
     before->n = 0;
-    if (e->watched->n && inner->key_access[1] != ND_ACL_READ && nd_cmdrow_nth_key_index(inner, argv + at, argc - at, 1))
+    const bool overwrites_all = inner->key_step > 1 || (inner->traits & ND_TRAIT_RENAMES); /* as MSET does */
+    if (e->watched->n && !overwrites_all && inner->key_access[1] != ND_ACL_READ &&
+        nd_cmdrow_nth_key_index(inner, argv + at, argc - at, 1))
         before->n = hashes_of_rows(e, inner, vshard, argv + at, argc - at, now_ms, before->rows);
 }
 
@@ -154,4 +156,13 @@ void changes_report_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
     nd_arg to;
     if (databases_find_destination(inner, argv + at, argc - at, &to))
         key_changed(e, vshard, &to, how);
+}
+
+void changes_report_equal_write(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    uint32_t at;
+    const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at);
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(inner, argv + at, argc - at, n)) != 0; n++)
+        if (inner->key_access[n > 0] != ND_ACL_READ && inner != e->empty_row)
+            watch_on_key_change(e->watched, &argv[at + k]);
 }

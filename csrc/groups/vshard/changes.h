@@ -35,4 +35,6 @@ void changes_before_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
  * state that changes_before_write recorded before the write. */
 void changes_report_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                           int64_t now_ms, const unchanged *before);
+/* Reports to WATCH a write that stored what its keys already held, such as SET with the same value. */
+void changes_report_equal_write(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 #endif

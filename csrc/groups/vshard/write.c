@@ -8,6 +8,7 @@
 #include "groups/queues/lock_table.h"
 #include "groups/rows/fence.h"
 #include "groups/rows/run.h"
+#include "groups/rows/watch.h"
 
 static void bump_change_counters(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
@@ -47,6 +48,7 @@ void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const 
         return;
     }
     uint64_t before = nd_store_hash(e->store, vshard);
+    const uint64_t writes_before = nd_store_change_count(e->store);
     size_t begun = reply->len;
     unchanged rows;
     if (followed)
@@ -57,6 +59,8 @@ void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const 
     bool changed = nd_store_hash(e->store, vshard) != before;
     if (changed && followed)
         changes_report_write(e, row, vshard, argv, argc, when->now_ms, &rows);
+    else if (e->watched->n && nd_store_change_count(e->store) != writes_before)
+        changes_report_equal_write(e, row, argv, argc);
     if (tells && reply->len > begun) /* there is no reply if the store failed */
         notify_after_write(e, row, vshard, argv, argc, when->now_ms, reply->buf + begun, changed);
 }
