@@ -14,7 +14,7 @@ PROCESS = Path(__file__).resolve().parent / "process"
 STANDARD_PROCESS_FILES = {
     f"test_{name}.py"
     for name in """
-    admin blocking cluster_life engines eviction functions lost_rights monitor multikey operators planned_stop
+    admin blocking cluster_life engines eviction functions lost_rights moments monitor multikey operators planned_stop
     postgresql pubsub recorder refusals remotewrite script_calls scripts search series sql_blocks sql_owned sql_plans
     sql_races sql_writes streams tracking transactions
     """.split()  # noqa: SIM905

@@ -210,6 +210,10 @@ static int rename_key(nd_cmd *c, const nd_arg *from, const nd_arg *to, bool repl
     if (go <= 0)
         return go;
     const uint8_t type = row.type;
+    if (cmd_is_series(type) && c->level >= ND_LEVEL_KEPT_RULES && series_has_far_rule(c, from)) {
+        nd_reply_error(c->reply, "ERR TSDB: this would end a rule with another slot: use TS.DELETERULE first");
+        return -1;
+    }
     series_index_remove(c, to);
     if (cmd_is_series(type))
         series_index_remove(c, from);

@@ -18,5 +18,8 @@ void cmd_nd_dropdb(nd_cmd *c);
 #define ND_RECORDS_PART_PAGED 64u /* collections with pages, whose size a probe cannot tell */
 #define ND_RECORDS_STEP_ROWS 16u
 void cmd_nd_records(nd_cmd *c);
+/* Appends the entry of a key in c->vshard: its database as a u8, its name, and its record in dump.rdb. Each of the last
+ * two follows its u32 length. The record of a missing key is empty; without `dumps`, that of any other is one byte. */
+void cmd_records_put_entry(nd_cmd *c, const nd_arg *key, bool dumps, nd_reply *out);
 bool cmd_records_include_type(uint8_t type);
 #endif

@@ -267,6 +267,7 @@ struct nd_engine {
     struct nd_cold *cold; /* the part of `colds` that commands use */
     struct parking *parking;
     struct vector_sets *vector_sets;
+    struct key_journal *key_journals;
     uint64_t vshard_commands[ND_VSHARDS + 1]; /* commands run here; the last item is ND_VSHARD_PRIVATE */
     uint32_t cost_ns[ND_COMMAND_ROWS]; /* moving average of each TIMED command, by row; 0 = it has not run here */
 

@@ -10,6 +10,7 @@
 #include "groups/rows/damage.h"
 #include "groups/rows/disk_damage.h"
 #include "groups/engines/cold_fetch.h"
+#include "groups/engines/feed.h"
 #include "groups/queues/forward.h"
 #include "groups/log/log_tail.h"
 #include "groups/log/trailer.h"
@@ -33,10 +34,14 @@
 static void apply_to_vshard(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                             const entry_time *when, nd_reply *reply)
 {
-    if (__builtin_expect((row->flags & ND_CMD_TXN) != 0, 0))
-        locks_apply_protocol_command(e, row, vshard, argv, argc, when, reply);
-    else
+    if (__builtin_expect(!(row->flags & ND_CMD_TXN), 1)) {
         txn_apply_write(e, row, vshard, argv, argc, when, reply);
+        return;
+    }
+    nd_feed_row *search = &e->m->feeds[ND_FEED_SEARCH];
+    const uint64_t changes = search->changes;
+    locks_apply_protocol_command(e, row, vshard, argv, argc, when, reply);
+    search->slices += search->changes != changes;
 }
 
 /* Applies a write to its vShard (key partition), or to all vShards of the group. A nonzero replay_index is the write's

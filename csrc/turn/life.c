@@ -37,6 +37,7 @@
 #include "groups/txn/coordinator_state.h"
 #include "groups/local/txn.h"
 #include "groups/engines/vector_sets.h"
+#include "groups/vshard/key_journal.h"
 #include "groups/upcalls.h"
 #include "groups/rows/watch.h"
 #include "peers/peer.h"
@@ -377,6 +378,7 @@ void nd_engine_free(nd_engine *e)
     cold_fetch_free(e);
     parking_free(e);
     vector_sets_free(e);
+    key_journals_free(e);
     free(e->ends);
     free(e->splits.p);
     locks_free(e);

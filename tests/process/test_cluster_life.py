@@ -12,6 +12,7 @@ from redis.retry import Retry
 
 from tests.process.accounts import ACCOUNTS, balance, some_more, transfers
 from tests.process.cluster import three_nodes
+from tests.process.moments import assert_reads_see_whole_transactions
 from tests.process.node import PATIENT, node, wait_for
 from tools.support.cluster import run_verb
 
@@ -57,6 +58,11 @@ def test_no_reader_sees_half_a_transaction(cluster):
             some_more(done, 10)
             assert retried(cluster, number, balance) == 0
     assert any(retried(cluster, 1, lambda client: client.mget([f"account:{n}" for n in range(ACCOUNTS)])))
+
+
+def test_listings_and_searches_see_whole_transactions(cluster):
+    with redis.Redis(port=cluster.port(1)) as writer, redis.Redis(port=cluster.port(2), protocol=2) as reader:
+        assert_reads_see_whole_transactions(writer, reader, 15)
 
 
 def test_latest_reaches_a_source_that_another_node_leads(cluster):

@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import struct
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -337,9 +336,8 @@ def test_a_loaded_graph_survives_eviction_a_restart_and_a_backup(tmp_path):
         loaded = client.execute_command("GRAPH.BULK", "g", "BEGIN", 5000, 5000, 1, 1, *tables)
         assert loaded == b"5000 nodes created, 5000 relations created"
         client.set("other", 1)
-        subprocess.run(["redis-cli", "-p", str(first.port), "--rdb", tmp_path / "dump.rdb"], check=True)
-        assert first.find_log("omits Bloom filters, time series, vector sets and graphs.* keys=1")
-        assert (tmp_path / "dump.rdb").stat().st_size < 1000
+        with pytest.raises(redis.ResponseError, match="cannot hold the key g "):
+            client.execute_command("SYNC")
         client.config_set("maxmemory-policy", "allkeys-random", "maxmemory", 1)
         wait_for(lambda: client.keys() == [b"g"], "the other key to be evicted")
         client.config_set("maxmemory", 0)

@@ -73,7 +73,7 @@ def test_history_reaches_a_series_elsewhere_although_its_source_keeps_little(nod
         wait_for(lambda: [tuple(row) for row in link.ts().range("sums0", "-", "+")] == wanted, "all buckets")
 
 
-@pytest.mark.parametrize("ending", [("TS.DELETERULE", "raw0", "sums0"), ("DEL", "raw0"), ("RENAME", "raw0", "{raw0}2")])
+@pytest.mark.parametrize("ending", [("TS.DELETERULE", "raw0", "sums0"), ("DEL", "raw0")])
 def test_complete_buckets_arrive_though_their_rule_ends_at_once(node: Node, ending: tuple[str, ...]) -> None:
     with redis.Redis(port=node.port, decode_responses=True) as link:
         link.flushall()

@@ -12,12 +12,12 @@ from nodedb_node.clocks.system import now_us
 from nodedb_node.native import shm
 from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.sql import service as service_module
-from workers.engines.sql.run import isolation
-from workers.engines.sql.run.isolation import PauseLength, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import AnswerQuery, AskTables
 from workers.resp import ReplyError
+from workers.sidecar import moments
 from workers.sidecar.link import ENDED, Refused
+from workers.sidecar.moments import PauseLength, handle_sequencer_pause, run_between_transactions
 from workers.sidecar.wire import Share
 
 SHARES = [Share(1, 1, b"\xfe"), Share(2, 0, b"\x01")]
@@ -65,7 +65,7 @@ def test_the_pause_outlasts_its_duration_while_transactions_move(monkeypatch) ->
         clock.now_s += 0.4
 
     clock.time = lambda: clock.now_s
-    monkeypatch.setattr(isolation, "asyncio", Mock(get_running_loop=lambda: clock, sleep=sleep))
+    monkeypatch.setattr(moments, "asyncio", Mock(get_running_loop=lambda: clock, sleep=sleep))
     assert snapshot_at(Sequencer([None] * 8 + [b"1"], b"1")) == "rows"
     with pytest.raises(ReplyError, match="TRYAGAIN"):  # past the query's deadline
         snapshot_at(Sequencer([None] * 12 + [b"1"], b"1"))
@@ -79,14 +79,14 @@ def test_a_pause_keeps_its_place_through_a_failover_without_keeping_the_coordina
         sequencer.before = [b"1" if clock.now_s > 1.5 else None]
 
     clock.time, counted = lambda: clock.now_s, AsyncMock(side_effect=sleep)
-    monkeypatch.setattr(isolation, "asyncio", Mock(get_running_loop=lambda: clock, sleep=counted))
+    monkeypatch.setattr(moments, "asyncio", Mock(get_running_loop=lambda: clock, sleep=counted))
     assert snapshot_at(sequencer) == "rows" and clock.now_s < 1.55 and counted.await_count < 150
 
 
 def test_a_retry_gets_the_time_that_slow_snapshots_need(monkeypatch) -> None:
     clock, length, pauses_ms = Mock(now_s=0.0), PauseLength(), []
     clock.time = lambda: clock.now_s
-    monkeypatch.setattr(isolation, "asyncio", Mock(get_running_loop=lambda: clock))
+    monkeypatch.setattr(moments, "asyncio", Mock(get_running_loop=lambda: clock))
 
     def succeeds(snapshot_s):
         async def ask(worker, request):

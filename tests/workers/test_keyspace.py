@@ -25,6 +25,7 @@ async def call(worker: int, vshard: int, argv: list[bytes]) -> bytes:
 CTX = SimpleNamespace(
     db=0, groups=2, workers=2, resp=2, output_bytes_max=1 << 20, covered_groups=lambda: GROUPS, call=call
 )
+CTX.shared_port = False
 CTX.key_families, CTX.conn, CTX.session = (), 0, SimpleNamespace(gen=1)
 CTX.access = SimpleNamespace(filter_key_names=lambda conn, gen, names: (names, 0))
 

@@ -36,7 +36,7 @@ ROWS = (
         function="nd_randomkey", more_flags=Flag.INTERNAL | Flag.GROUP_ALL | Flag.LEADER),
     row("nd.scan", 52, -2, "readonly", "1.0.0", "A bounded part of a group's keys and the cursor for the next part.",
         function="nd_scan", more_flags=Flag.INTERNAL | Flag.GROUP_ALL | Flag.LEADER),
-    row("nd.records", 899, 3, "readonly", "1.0.0", "A bounded part of a group's keys as they stand in dump.rdb.",
+    row("nd.records", 899, -3, "readonly", "1.0.0", "A bounded part of a group's keys as they stand in dump.rdb.",
         function="nd_records", more_flags=Flag.INTERNAL | Flag.GROUP_ALL | Flag.LEADER, level=7),
     row("nd.read", 54, 4, "readonly", "1.0.0", "A transaction that only reads.", more_flags=Flag.INTERNAL | Flag.TXN,
         level=5),

@@ -18,6 +18,7 @@ from workers.engines.search.service import SearchService
 from workers.engines.sql.schema.claims import Claims
 from workers.engines.sql.schema.table import ROWS_PREFIX, Table
 from workers.engines.sql.service import SqlService
+from workers.sidecar.moments import Moments
 from workers.sidecar.router import Service
 
 
@@ -61,4 +62,5 @@ REQUESTS = (
     *(request for engine in ENGINES for request in engine.REQUESTS),
     *GraphService.REQUESTS,
     *ArrayService.REQUESTS,
+    *Moments.REQUESTS,
 )

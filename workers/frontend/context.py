@@ -22,6 +22,7 @@ from workers.frontend.function_libraries import FunctionRegistry, Libraries
 from workers.frontend.requests import Request
 from workers.frontend.server_info import WorkerStats
 from workers.frontend.shared_documents import SharedDocument
+from workers.frontend.snapshots import KeySnapshots
 from workers.sidecar.wire import Routed
 
 
@@ -70,6 +71,7 @@ class HandlerContext(Login, Protocol):
     sql: SqlService  # interface to the SQL process
     graphs: GraphService  # interface to the graph process
     arrays: ArrayService  # interface to the array process
+    snapshots: KeySnapshots  # reads of all keys at one moment
     indexes: SharedDocument[EngineCatalog]  # the catalog of declared indexes and tables
     functions: FunctionRegistry  # the functions loaded in this worker
     libraries: SharedDocument[Libraries]

@@ -179,6 +179,39 @@ class BroadcastSharedDocument(Struct, frozen=True, tag="tell"):
     data: bytes
 
 
+class CountKeys(Struct, frozen=True, tag="count-keys"):
+    """Counts a database's keys in the share. Reply: their number."""
+
+    db: int
+    share: Share
+
+
+class OpenKeyJournal(Struct, frozen=True, tag="open-journal"):
+    """Begins to record which keys change: csrc/groups/vshard/key_journal.h. Reply: null."""
+
+    token: int
+    db: int
+    pattern: bytes | None  # None: all keys of all databases, with their values
+    share: Share
+
+
+class TakeChangedKeys(Struct, frozen=True, tag="take-journal"):
+    """Takes some keys from the journal. Reply: [their entries, whether more remain]."""
+
+    token: int
+    share: Share
+
+
+class CloseKeyJournal(Struct, frozen=True, tag="close-journal"):
+    """Reply: null."""
+
+    token: int
+    share: Share
+
+
+SnapshotRequest = CountKeys | OpenKeyJournal | TakeChangedKeys | CloseKeyJournal
+
+
 class VersionedRequest(Struct, frozen=True, tag="versioned"):
     """A search or SQL request with its sender's catalog version. versioned_requests.py describes the reply."""
 
@@ -212,4 +245,4 @@ Request = (
 )
 
 # Decodes any request between workers, including those that an engine declares.
-DECODER: Decoder[Request | Routed] = Decoder(Union[(Request, VersionedRequest, *engines.REQUESTS)])
+DECODER: Decoder[Request | Routed] = Decoder(Union[(Request, SnapshotRequest, VersionedRequest, *engines.REQUESTS)])

@@ -85,6 +85,7 @@ from workers.frontend.requests import Request
 from workers.frontend.saved_settings import SavedSettings
 from workers.frontend.server_info import WorkerStats
 from workers.frontend.shared_documents import SharedDocument
+from workers.frontend.snapshots import KeySnapshots
 from workers.frontend.timing import CommandTimer
 from workers.frontend.versioned_requests import VersionedCalls
 from workers.shard.cluster_documents import SharedDocumentSync
@@ -188,7 +189,7 @@ class CommandContext:
         self.access = sessions.host.access
         self.scripts, self.arrays = sessions.local_admin.scripts, sessions.arrays
         self.search, self.sql, self.indexes = sessions.search, sessions.sql, sessions.indexes
-        self.graphs = sessions.graphs
+        self.graphs, self.snapshots = sessions.graphs, sessions.snapshots
         self.functions, self.libraries = sessions.functions, sessions.libraries
         self._sessions, self._command = sessions, command
         info = sessions.host.engine.connection(command.conn, command.gen)
@@ -451,6 +452,8 @@ class CommandDispatcher:
         self.vector_sets = VectorSetService(host, self.flush)
         self.arrays = ArrayService(host, self.router)
         self.router.attach(self.arrays)
+        self.snapshots = KeySnapshots(host, self.router)
+        self.router.attach(self.snapshots)
         tables = sql.AuthorizedCatalog(host.access, self.sql, self.indexes)
         self.sql.visible, self.sql.change, self.sql.may_write = tables.visible_tables, tables.change, tables.may_write
         self.sql.note_denial, self.sql.catch_up = tables.note_denial, self.indexes.require_latest
@@ -462,7 +465,7 @@ class CommandDispatcher:
         self.sql.is_mirror = lambda: host.mirror_source() is not None
         host.access.on_deleted.append(self.sql.user_deleted)
         host.access.on_changed.append(self.sql.user_changed)
-        self.sql.sequencer = SequencerEngine(host.engine, self.flush)
+        self.router.moments.sequencer = SequencerEngine(host.engine, self.flush)
         self.sql.locks.terms = partial(host.log.leading_terms, GroupId(0))
         self.sql.locks.silent_lanes = host.log.silent_lanes
         self.sql.enter = partial(authenticate, host.access, clients.protected_mode)

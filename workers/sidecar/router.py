@@ -21,6 +21,7 @@ from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import Route
 from workers.sidecar.link import Refused
 from workers.sidecar.manager import MOVED_S, OwningWorker, Sidecar
+from workers.sidecar.moments import Moments
 from workers.sidecar.replicas import ReplicaBarrier
 from workers.sidecar.wire import Routed, Share
 
@@ -35,6 +36,7 @@ S = TypeVar("S")
 class ClusterClient(Protocol):
     """How a service reaches the rest of the cluster."""
 
+    moments: Moments
     replicas: ReplicaBarrier
 
     def shares(self) -> list[Share]:
@@ -112,11 +114,13 @@ class Router(Generic[C]):
         self._has_catalog = False
         self.state = host.metrics.engines_state = EngineState.FILLING  # as of the last tick
         self.replicas = ReplicaBarrier(host, ChangeFeed(host.engine, 0))
+        self.moments = Moments(host, self)
         start_pacing(host.engine, host.shm)
         self._services = [engine(host, ChangeFeed(host.engine, engine.FEED), self) for engine in engines]
         self._sidecars = [service.sidecar for service in self._services]
         self._attached: list[FeedlessService] = []
         self._by_request: dict[type, FeedlessService] = {}
+        self.attach(self.moments)
         for service in self._services:
             self.attach(service)
 

@@ -57,3 +57,11 @@ class Routed(Protocol):
 
     @property
     def share(self) -> Share: ...
+
+
+class PauseTransactions(Struct, frozen=True, tag="sql-pause"):
+    """Ask vShard 0's leader to pause distributed transactions. Reply: the sequencer's position."""
+
+    token: int
+    duration_ms: int  # 0 ends the pause
+    share: Share

@@ -34,6 +34,7 @@ typedef struct part {
     int64_t keys, left_out;  /* left_out: keys of types that Redis stores differently */
     uint32_t db;             /* the last record's database; ND_DATABASES = none */
     uint32_t paged;          /* collections with pages */
+    bool has_entries;        /* each record is part of an entry (cmd_records_put_entry) */
 } part;
 
 bool cmd_records_include_type(uint8_t type)
@@ -53,6 +54,9 @@ static void put_record(nd_cmd *one, part *p)
     p->paged += cmd_row_has_pages(&row);
     if (!cmd_records_include_type(row.type)) {
         p->left_out++;
+        if (p->has_entries)
+            cmd_errorf(one, "ERR a dump cannot hold the key %.*s of type %s: use nodedb-node backup",
+                       (int)(name.len < 64 ? name.len : 64), name.ptr, cmd_type_name(row.type));
         return;
     }
     const int64_t expire_ms = row.expire_ms;
@@ -78,6 +82,42 @@ static void put_record(nd_cmd *one, part *p)
     p->keys++;
 }
 
+/* Writes the entry of the key one->argv[1]. */
+static void put_entry(nd_cmd *one, part *p, bool dumps)
+{
+    const nd_arg *key = &one->argv[1];
+    const nd_arg name = nd_db_strip_prefix(key);
+    nd_row row;
+    if (nd_key_is_hidden(key))
+        return;
+    nd_reply_raw(&p->records, &(uint8_t){(uint8_t)nd_db_of_key(key)}, 1);
+    nd_reply_raw(&p->records, &name.len, 4);
+    nd_reply_raw(&p->records, name.ptr, name.len);
+    nd_reply_raw(&p->records, &(uint32_t){0}, 4);
+    const size_t begun = p->records.len;
+    p->db = ND_DATABASES; /* any record may be left out, so each selects its database */
+    if (dumps)
+        put_record(one, p);
+    else if (cmd_lookup_no_touch(one, key, &row) == 1)
+        nd_reply_raw(&p->records, "1", 1);
+    memcpy(p->records.buf + begun - 4, &(uint32_t){(uint32_t)(p->records.len - begun)}, 4);
+}
+
+void cmd_records_put_entry(nd_cmd *c, const nd_arg *key, bool dumps, nd_reply *out)
+{
+    const nd_arg argv[2] = {{(const uint8_t *)"dump", 4}, *key};
+    part p = {.records = *out, .has_entries = true};
+    nd_cmd one = *c;
+    one.argv = argv;
+    one.argc = 2;
+    nd_reply_init(&p.value);
+    put_entry(&one, &p, dumps);
+    nd_reply_free(&p.value);
+    *out = p.records;
+    c->stopped = one.stopped;
+    c->fatal = one.fatal;
+}
+
 /* Writes some rows of a vShard from *hash on. Returns false, and writes nothing, if they are too large together. */
 static bool write_record_batch(nd_cmd *c, part *p, uint32_t vshard, uint64_t *hash, uint32_t rows_max)
 {
@@ -96,7 +136,10 @@ static bool write_record_batch(nd_cmd *c, part *p, uint32_t vshard, uint64_t *ha
         one.vshard = vshard;
         one.argv = argv;
         one.argc = 2;
-        put_record(&one, p);
+        if (p->has_entries)
+            put_entry(&one, p, true);
+        else
+            put_record(&one, p);
         c->stopped = one.stopped;
         c->fatal = one.fatal;
         fits = rows_max == 1 || at == k.len || p->records.len - before.records.len < STEP_BYTES_MAX;
@@ -112,12 +155,12 @@ static bool write_record_batch(nd_cmd *c, part *p, uint32_t vshard, uint64_t *ha
     return false;
 }
 
-/* nd.records vshard hash: [next vShard, next hash, keys, series left out, records] of one group. A next vShard beyond
- * the group marks the end. A hash other than 0 carries the store's tag: another store refuses it, as it would skip some
+/* nd.records vshard hash [ENTRIES]: [next vShard, next hash, keys, keys left out, records] of one group. A next vShard
+ * beyond the group marks the end. A hash other than 0 carries the store's tag: another store refuses it, as it would skip some
  * keys and repeat others. */
 void cmd_nd_records(nd_cmd *c)
 {
-    part p = {.db = ND_DATABASES};
+    part p = {.db = ND_DATABASES, .has_entries = c->argc > 3};
     uint64_t vshard = 0, hash = 0;
     uint32_t steps = 0;
     char text[24];

@@ -308,6 +308,20 @@ series_extra series_extra_with_valid_rules(nd_cmd *c, series *s)
     return x;
 }
 
+bool series_has_far_rule(nd_cmd *c, const nd_arg *key)
+{
+    series s;
+    series_open_key(c, c->vshard, key, &s);
+    if (!s.h.exists || !(s.meta.rules | s.meta.derived))
+        return false;
+    series_extra x = series_load_extra(&s);
+    bool is_far = x.source.ptr && series_in_other_vshard(&s, &x.source);
+    for (uint32_t i = 0; i < x.n_rules; i++)
+        is_far |= series_in_other_vshard(&s, &x.rules[i].to);
+    series_extra_free(&x);
+    return is_far;
+}
+
 void series_on_rename(nd_cmd *c, const nd_arg *from, const nd_arg *to)
 {
     series s, other;

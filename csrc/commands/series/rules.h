@@ -37,6 +37,8 @@ void series_compute_buckets(nd_cmd *c, series *s, const series_rule *r, int64_t 
 /* Like series_load_extra, but omits rules whose target is gone, and a source that has no rule for this series. Series in
  * other vShards are assumed to exist. */
 series_extra series_extra_with_valid_rules(nd_cmd *c, series *s);
+/* Whether a rule links the series to one in another vShard, which a rename could not update. */
+bool series_has_far_rule(nd_cmd *c, const nd_arg *key);
 /* Updates the targets and the source of a series that was renamed. */
 void series_on_rename(nd_cmd *c, const nd_arg *from, const nd_arg *to);
 /* Removes the rules from a copied series. It keeps its labels. */

@@ -40,8 +40,8 @@
 #include "groups/requests/request.h"
 
 /* cffi:begin */
-/* To take a snapshot in which no distributed transaction is partly applied, SQL pauses the sequencer, which orders
- * these transactions (workers/engines/sql/run/isolation.py). SQL compares this position before and after the snapshot: the
+/* To take a snapshot in which no distributed transaction is partly applied, a reader pauses the sequencer, which orders
+ * these transactions (workers/sidecar/moments.py). It compares this position before and after the snapshot: the
  * two differ if a transaction began, the sequencer restarted, or another worker was the coordinator meanwhile. */
 typedef struct nd_position {
     uint64_t life, term, leader_generation, begun;

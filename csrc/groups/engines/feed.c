@@ -181,6 +181,7 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
         d->indexes_n--;
     }
     e->m->feeds[of].changes++;
+    e->m->feeds[of].slices++;
     d->indexes[place] = f;
     d->sees_graphs = of == ND_FEED_SEARCH;
     free(d->prefixes);
@@ -403,6 +404,7 @@ void feed_on_vshard_change(nd_engine *e, uint32_t vshard)
     for (uint32_t i = 0; i < ND_FEEDS; i++) {
         rescan_vshard(&e->feed[i], vshard);
         e->m->feeds[i].changes++;
+        e->m->feeds[i].slices++;
     }
 }
 

@@ -9,6 +9,7 @@
 #include "groups/engines/feed.h"
 #include "groups/rows/watch.h"
 #include "groups/engines/vector_sets.h"
+#include "groups/vshard/key_journal.h"
 #include "store/pages.h"
 #include "store/rowhash.h"
 #include "waiting/blocking.h"
@@ -18,13 +19,14 @@
 bool changes_are_tracked(const nd_engine *e)
 {
     return e->watched->n != 0 || blocking_has_waiters(e->blocking) || tracking_is_active(e->tracking) ||
-           remote_changes_has_subscribers(e) || feed_is_active(e) || e->vector_sets->n != 0;
+           remote_changes_has_subscribers(e) || feed_is_active(e) || e->vector_sets->n != 0 || e->key_journals;
 }
 
 void key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key, change how)
 {
     feed_on_key_change(e, vshard, key);
     vector_sets_key_changed(e, vshard, key);
+    key_journals_on_key_change(e, key);
     /* Expiry is not reported to WATCH: a transaction itself notices that a watched key is gone, and deleting a key that
      * had already expired when it was watched must not abort the transaction. */
     if (e->watched->n && how != CHANGE_EXPIRED)
@@ -41,6 +43,7 @@ void key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key, change how)
 static void tell_clients_of_vshard(nd_engine *e, uint32_t vshard, change how)
 {
     e->all_indexed[vshard] = false;
+    key_journals_free(e);
     blocking_on_all_keys_changed(e);
     remote_changes_mark_vshard(e, vshard, how == CHANGE_FLUSHED);
     if (how == CHANGE_FLUSHED)
@@ -112,6 +115,14 @@ void changes_before_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
         before->n = hashes_of_rows(e, inner, vshard, argv + at, argc - at, now_ms, before->rows);
 }
 
+/* Reports a write that clients are not told of, such as XREADGROUP. */
+static void report_unwatched_write(nd_engine *e, const nd_arg *key)
+{
+    if (e->watched->n)
+        record_unreported_write(e, key);
+    key_journals_on_key_change(e, key);
+}
+
 typedef struct target {
     nd_engine *e;
     uint32_t vshard;
@@ -145,8 +156,8 @@ void changes_report_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
         const bool counts = inner->key_access[n > 0] != ND_ACL_READ && inner != e->empty_row;
         if (counts && (!tells_rows || written >= before->n || rows[written] != before->rows[written]))
             key_changed(e, vshard, &argv[at + k], how);
-        else if (e->watched->n && nd_cmdrow_writes_key(inner, n))
-            record_unreported_write(e, &argv[at + k]);
+        else if (nd_cmdrow_writes_key(inner, n))
+            report_unwatched_write(e, &argv[at + k]);
         if (counts && of_series) /* downsampling rules also write to other time series */
             series_for_each_rule_target(e->store, vshard, &argv[at + k], now_ms, on_rule_target_changed,
                                         &(target){e, vshard});

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Protocol
 
+from nodedb_node._native import lib
 from nodedb_node.clocks.system import now_us
 from nodedb_node.host.boot import BootParams
 from nodedb_node.membership.placement import planned_replica_nodes
@@ -22,10 +23,10 @@ from workers.engines.search.wire import RunQuery
 from workers.sidecar.copies import QUERY_BYTES_MAX, checked_reply, has_other_copies, other_nodes, require_live_workers
 from workers.sidecar.link import Refused, decode
 from workers.sidecar.manager import MOVED_S, OwningWorker
+from workers.sidecar.moments import RETRIED, ReadHistory
 from workers.sidecar.router import ClusterClient
 from workers.sidecar.wire import Share
 
-RETRIED = ("TRYAGAIN", "CLUSTERDOWN")  # not all of NOT_APPLIED: OVERLOAD and DEADLINE are not waited out
 LATE = "DEADLINE the index did not answer in time: narrow the query, or try again"
 
 
@@ -52,6 +53,7 @@ class QueryDispatcher:
         self._boot: BootParams | None = None  # from which _replicas was computed
         self._replicas = list[Share]()
         self._turn = 0
+        self._local_reads = ReadHistory(self._count_slices)
 
     async def command(self, number: int, argv: list[bytes], version: int) -> bytes:
         """Returns a command's reply. It waits out temporary failures, such as a change of leader. Raises ReplyError."""
@@ -107,10 +109,22 @@ class QueryDispatcher:
         return self._replicas
 
     def _on_replicas(self, number: int, argv: list[bytes], version: int) -> Awaitable[bytes]:
-        return self._local.run(number, argv, version, self._replicas, now_us())
+        def run() -> Awaitable[bytes]:
+            return self._local.run(number, argv, version, self._replicas, now_us())
+
+        return self._peers.moments.read(run, self._local_reads)
 
     def _on_leaders(self, number: int, argv: list[bytes], version: int) -> Awaitable[bytes]:
-        return self._local.run(number, argv, version, self._peers.shares(), 0)
+        def run() -> Awaitable[bytes]:
+            return self._local.run(number, argv, version, self._peers.shares(), 0)
+
+        return self._peers.moments.read(run, None if self._host.boot.others else self._local_reads)
+
+    async def _count_slices(self) -> object:
+        """Counts the parts of distributed transactions that have changed this node's documents. So a query of these
+        needs no message, and other transactions do not concern it."""
+        shm, processes = self._host.shm, range(1, self._host.boot.workers + 1)
+        return [(shm.info(number).pid, shm.metrics(number).feeds[lib.ND_FEED_SEARCH].slices) for number in processes]
 
     async def _on_node(self, share: Share, number: int, argv: list[bytes], version: int) -> bytes:
         return bytes(decode(await self._peers.ask(share.worker, RunQuery(number, argv, version, share)), bytes))

@@ -19,7 +19,7 @@ from nodedb_node.native.metrics import IndexRow, publish_index_metrics
 from nodedb_node.partition import VSHARDS
 from workers import resp
 from workers.engines.search.dialects import USUAL_DIALECT
-from workers.engines.search.dispatch import RETRIED, QueryDispatcher, worker_shares
+from workers.engines.search.dispatch import QueryDispatcher, worker_shares
 from workers.engines.search.documents import DocumentReader
 from workers.engines.search.info import Progress
 from workers.engines.search.page import Page
@@ -55,6 +55,7 @@ from workers.sidecar.health import SILENT_S
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.manager import MOVED_S, OwningWorker, SidecarSpec
 from workers.sidecar.metrics import MetricsPoller, index_state, metrics_row_or_down
+from workers.sidecar.moments import RETRIED
 from workers.sidecar.router import ClusterClient
 from workers.sidecar.sharing import Sharing
 from workers.sidecar.wire import Share

@@ -27,7 +27,6 @@ from workers.engines.sql.locks.leases import LockCall
 from workers.engines.sql.locks.shortcut import ShortcutServer
 from workers.engines.sql.port_gate import PortGate
 from workers.engines.sql.rights_cache import ChangeCounter
-from workers.engines.sql.run.isolation import PauseLength, Sequencer, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session_directory import SessionDirectory
@@ -60,7 +59,6 @@ from workers.engines.sql.wire import (
     MayWrite,
     NodeState,
     OpenTables,
-    PauseTransactions,
     PeerReply,
     PeerRequest,
     PortActivity,
@@ -91,7 +89,7 @@ UNKNOWN = "TRYAGAIN the table was just created or dropped: try again in a moment
 LOST = "UNKNOWN the SQL process has ended: the statement was applied completely or not at all"
 TERM_BYTES = 24  # the part of the sequencer's position that identifies its term
 
-WorkerRequest = AnnounceLockTable | AnswerQuery | AskTables | CallLockTable | EndSqlClients | PauseTransactions
+WorkerRequest = AnnounceLockTable | AnswerQuery | AskTables | CallLockTable | EndSqlClients
 
 TABLES = SidecarSpec(
     "workers.engines.sql", "sql", "table", UNKNOWN, base_bytes=72 << 20, connects_as=AdoptedKind.TABLES
@@ -144,10 +142,8 @@ class SqlService:
         self._tables = list[Table]()  # the tables whose rows the process holds
         self._idle = IdleTables(host.boot.config.sql.unload_after_s)
         self._poller = MetricsPoller(self.sidecar.spawn, self._metric_rows, publish_table_metrics)
-        self.sequencer: Sequencer
-        self._pause_length = PauseLength()
         self.claims = Claims()
-        self.locks = LockPlacement(host, peers, self.sidecar, lambda: self.sequencer.position()[:TERM_BYTES])
+        self.locks = LockPlacement(host, peers, self.sidecar, lambda: peers.moments.sequencer.position()[:TERM_BYTES])
         self.directory = SessionDirectory(host, peers, self.gate, self.locks.server)
         self.rights: Callable[[bytes], Rights]
         self.is_mirror: Callable[[], bool]
@@ -257,8 +253,6 @@ class SqlService:
             return await self.locks.server.handle_request(request.call)
         if isinstance(request, AnnounceLockTable):
             return await self.locks.follow(request)
-        if isinstance(request, PauseTransactions):
-            return await handle_sequencer_pause(self.sequencer, request, self._host.engine.timeouts.command_ms)
         if isinstance(request, EndSqlClients):
             with suppress(Refused):  # without a process there are no connections
                 return await self.sidecar.require_link().call(request.wanted, int)
@@ -434,9 +428,8 @@ class SqlService:
         return []
 
     async def _take_snapshots(self, tables: list[int], question: bytes) -> list[PeerReply]:
-        shares, deadline_ms = await self._peers.recent_shares(), self._host.engine.timeouts.command_ms
-        snapshot = partial(self._gather_replies, tables, question, shares)
-        return await run_between_transactions(self._ask, shares, deadline_ms, self._pause_length, snapshot)
+        shares = await self._peers.recent_shares()
+        return await self._peers.moments.in_pause(partial(self._gather_replies, tables, question, shares), shares)
 
     async def _gather_replies(self, tables: list[int], question: bytes, shares: list[Share]) -> list[PeerReply]:
         asked = (self._ask(share.worker, AskTables(tables, question, share)) for share in shares)

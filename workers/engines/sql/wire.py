@@ -538,14 +538,6 @@ class EndSqlClients(Struct, frozen=True, tag="sql-end"):
     share: Share
 
 
-class PauseTransactions(Struct, frozen=True, tag="sql-pause"):
-    """Ask vShard 0's leader to pause distributed transactions. Reply: the sequencer's position."""
-
-    token: int
-    duration_ms: int  # 0 ends the pause
-    share: Share
-
-
 class CallLockTable(Struct, frozen=True, tag="sql-locks"):
     """Forward a lock call to vShard 0's leader. Reply: LockReply."""
 

@@ -14,7 +14,8 @@ from workers.engines.registry import EngineCatalog
 from workers.engines.sql.schema.table import ENTRIES_PREFIX, ROWS_PREFIX
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
-from workers.frontend.handlers.keyspace import call_each_group, call_leader, gather_or_raise
+from workers.frontend.handlers.keyspace import call_each_group, call_leader
+from workers.frontend.snapshots import gather_or_raise
 
 FLUSHED_TOGETHER = 16  # vShards in which keys are deleted at the same time
 ALL_DATABASES = b"*"

@@ -2,24 +2,28 @@
 
 On the shared port they cover the database; on a worker's port, the groups that this worker leads. Each is made of one
 internal command per group, which the group's leader runs in order with its other reads and writes, here or on another
-node. So the result is not a point-in-time snapshot. Invariant: if one part fails, its error is the reply. Does I/O.
+node. On the shared port, DBSIZE and KEYS show one moment (workers/frontend/snapshots.py). Invariant: if one part fails,
+its error is the reply. Does I/O.
 """
 
 import asyncio
 import random
 import re
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence, Set
+from functools import partial
+from typing import NamedTuple, TypeVar, cast
 
+from nodedb_node.native.key_journal import split_entries
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import SLOTS, vshard_of_slot
 from workers import resp
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.snapshots import gather_or_raise
 
-T = TypeVar("T")
 KEYS_STEP = b"1024"
+PATTERN_BYTES_MAX = 1024  # the scan refuses longer ones
 DATABASES = 16
 DIGITS_MAX = 20  # enough for any 64-bit number; int() raises for thousands of digits
 TOO_MANY = "ERR these keys exceed output_bytes_max: ask for fewer at a time, as with SCAN"
@@ -29,6 +33,8 @@ EXACT = 1 << 53  # cursor flag: reply RESTART if the leader has changed since th
 RESTART = "RESTART"
 ATTEMPTS = 5
 LEADERS_CHANGE = "TRYAGAIN leaders changed while the keys were listed: ask again"
+T = TypeVar("T")
+OnStep = Callable[[], Awaitable[None]] | None
 
 
 async def call_leader(ctx: HandlerContext, vshard: int, argv: list[bytes], end: int = 0) -> bytes:
@@ -65,14 +71,6 @@ async def call_leaders(
     return [row for rows in await gather_or_raise(map(ask, groups)) for row in rows]
 
 
-async def gather_or_raise(requests: Iterable[Awaitable[T]]) -> list[T]:
-    found = await asyncio.gather(*requests, return_exceptions=True)
-    for reply in found:
-        if isinstance(reply, BaseException):
-            raise reply
-    return [reply for reply in found if not isinstance(reply, BaseException)]
-
-
 async def key_counts(ctx: HandlerContext, groups: Sequence[range]) -> list[tuple[int, int]]:
     """The number of keys that each database has in these groups, and how many of them have an expiry."""
     return await _sum_per_database(ctx, groups, b"nd.dbsize")
@@ -103,7 +101,20 @@ async def _sum_per_database(ctx: HandlerContext, groups: Sequence[range], comman
     return list(zip(sums[::2], sums[1::2], strict=True))
 
 
+def shows_one_moment(ctx: HandlerContext) -> bool:
+    """A worker's port shows only a part of the keys, and so of a transaction."""
+    return ctx.shared_port and ctx.snapshots.are_available
+
+
+async def read_between_transactions(ctx: HandlerContext, query: Callable[[], Awaitable[T]]) -> T:
+    """Runs a query of several groups, perhaps more than once, so that it sees no distributed transaction in part."""
+    moments = ctx.snapshots.moments
+    return await (moments.patiently(partial(moments.read, query)) if ctx.shared_port else query())
+
+
 async def dbsize(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    if shows_one_moment(ctx):
+        return resp.encode(await ctx.snapshots.count(ctx.db), ctx.resp)
     return resp.encode((await key_counts(ctx, ctx.covered_groups()))[ctx.db][0], ctx.resp)
 
 
@@ -177,6 +188,18 @@ class EncodedKeys(NamedTuple):
             at = line_end + 2 + int(self.encoded[at + 1 : line_end]) + 2
         return EncodedKeys(limit, self.encoded[:at])
 
+    def without(self, names: Set[bytes]) -> "EncodedKeys":
+        lines = self.encoded.split(b"\r\n")
+        if len(lines) == 2 * self.number + 1:
+            own = lines[1::2]
+        else:  # a name has a line break
+            own = cast(list[bytes], resp.decode(resp.encode_array_header(self.number) + self.encoded))
+        return self if names.isdisjoint(own) else encode_keys([name for name in own if name not in names])
+
+
+def encode_keys(names: list[bytes]) -> EncodedKeys:
+    return EncodedKeys(len(names), b"".join(map(resp.bulk, names)))
+
 
 def _visible_keys(ctx: HandlerContext, found: EncodedKeys) -> EncodedKeys:
     """Leaves out the names that hold values which the user may not read (csrc/clients/key_names.h)."""
@@ -208,7 +231,7 @@ async def _scan_group(
 
 
 async def _matching_keys_in_group(
-    ctx: HandlerContext, group: range, options: list[bytes], limit: int, room: int | None
+    ctx: HandlerContext, group: range, options: list[bytes], limit: int, room: int | None, on_step: OnStep = None
 ) -> list[EncodedKeys]:
     """Collects a group's keys, starting over if its leader changes in the middle of a vShard. Raises ReplyError if they
     exceed `room` bytes. If `room` is None, they are only counted."""
@@ -220,6 +243,8 @@ async def _matching_keys_in_group(
                 size += len(piece.encoded)
                 if room is not None and size > room:
                     raise resp.ReplyError(TOO_MANY)
+                if on_step:
+                    await on_step()
         except resp.ReplyError as error:
             if not str(error).startswith(RESTART):
                 raise
@@ -228,23 +253,48 @@ async def _matching_keys_in_group(
     raise resp.ReplyError(LEADERS_CHANGE)
 
 
-async def _keys_reply(
-    ctx: HandlerContext, groups: Iterable[range], options: list[bytes], limit: int = sys.maxsize
-) -> bytes:
-    """Returns the keys as one reply. Raises ReplyError as soon as it exceeds the client's output limit."""
+async def _matching_keys(
+    ctx: HandlerContext, groups: Iterable[range], options: list[bytes], limit: int = sys.maxsize, on_step: OnStep = None
+) -> list[EncodedKeys]:
+    """Raises ReplyError as soon as the keys exceed the client's output limit."""
     found, room = list[EncodedKeys](), ctx.output_bytes_max
     for group in groups:
-        pieces = await _matching_keys_in_group(ctx, group, options, limit, room)
+        pieces = await _matching_keys_in_group(ctx, group, options, limit, room, on_step)
         found += pieces
         room -= sum(len(piece.encoded) for piece in pieces)
+    return found
+
+
+def _keys_reply(pieces: list[EncodedKeys]) -> bytes:
     return b"".join(
-        [resp.encode_array_header(sum(piece.number for piece in found)), *(piece.encoded for piece in found)]
+        [resp.encode_array_header(sum(piece.number for piece in pieces)), *(piece.encoded for piece in pieces)]
     )
 
 
+async def _keys_at_one_moment(ctx: HandlerContext, pattern: bytes) -> list[EncodedKeys]:
+    exists = dict[bytes, bool]()  # the keys that have changed during the scan
+
+    async def correct(entries: bytes) -> None:
+        exists.update((name, bool(record)) for _, name, record in split_entries(entries))
+
+    async with ctx.snapshots.correcting(ctx.db, pattern, correct) as keep_up:
+        pieces = await _matching_keys(ctx, ctx.covered_groups(), [b"MATCH", pattern], on_step=keep_up)
+    if not exists:
+        return pieces
+    for at, piece in enumerate(pieces):
+        pieces[at] = piece.without(exists.keys())
+        await asyncio.sleep(0)
+    pieces.append(_visible_keys(ctx, encode_keys([name for name in exists if exists[name]])))
+    if sum(len(piece.encoded) for piece in pieces) > ctx.output_bytes_max:
+        raise resp.ReplyError(TOO_MANY)
+    return pieces
+
+
 async def keys(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    """KEYS pattern. Calls from scripts may add a TYPE option."""
-    return await _keys_reply(ctx, ctx.covered_groups(), [b"MATCH", *argv[1:]])
+    """KEYS pattern. The SCAN of a script may add a TYPE option."""
+    if len(argv) == 2 and len(argv[1]) <= PATTERN_BYTES_MAX and shows_one_moment(ctx):
+        return _keys_reply(await ctx.snapshots.moments.patiently(partial(_keys_at_one_moment, ctx, argv[1])))
+    return _keys_reply(await _matching_keys(ctx, ctx.covered_groups(), [b"MATCH", *argv[1:]]))
 
 
 async def has_key(ctx: HandlerContext, prefix: bytes, kind: bytes) -> bool:
@@ -280,7 +330,7 @@ async def getkeysinslot(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     slot = parse_slot(argv[2])
     if slot is None or not argv[3].isdigit() or len(argv[3]) > DIGITS_MAX:
         return resp.error("ERR Invalid slot or number of keys")
-    return await _keys_reply(ctx, _groups_of_slot(ctx, slot), [b"nd.slot", b"%d" % slot], int(argv[3]))
+    return _keys_reply(await _matching_keys(ctx, _groups_of_slot(ctx, slot), [b"nd.slot", b"%d" % slot], int(argv[3])))
 
 
 HANDLERS: dict[str, AsyncHandler] = {

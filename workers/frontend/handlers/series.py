@@ -1,7 +1,7 @@
 """Queries over all time series that match some labels: TS.QUERYINDEX, TS.MGET, TS.MRANGE and related commands.
 
-Each group's leader replies for its series (csrc/commands/series/cmd_series_find.c), so the result is not a
-point-in-time snapshot. This module sorts the parts by key and merges them; it decodes samples only to group series.
+Each group's leader replies for its series (csrc/commands/series/cmd_series_find.c), between two distributed
+transactions. This module sorts the parts by key and merges them; it decodes samples only to group series.
 Invariant: a user never gets samples of a key that they may not read. Does I/O.
 """
 
@@ -9,6 +9,7 @@ import asyncio
 import heapq
 import itertools
 from collections.abc import AsyncIterator, Iterable
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from nodedb_node.native.series import reduce_samples
@@ -16,7 +17,7 @@ from workers import resp
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers import latest, series_pages
 from workers.frontend.handlers.auth import AsyncHandler
-from workers.frontend.handlers.keyspace import call_leaders
+from workers.frontend.handlers.keyspace import call_leaders, read_between_transactions
 from workers.frontend.handlers.series_pages import DENIED
 from workers.frontend.handlers.sort import stored_key_name
 
@@ -57,6 +58,14 @@ async def _find_series_with_latest(ctx: HandlerContext, argv: list[bytes], optio
 async def _find_series(ctx: HandlerContext, argv: list[bytes], denied: bool = True) -> list[MatchedSeries]:
     """Returns the matching series of all groups, sorted by key. Raises ReplyError, with `denied` also for a series that
     the user may not read."""
+    merged = list[MatchedSeries]()
+    parts = await read_between_transactions(ctx, partial(_series_by_group, ctx, argv, denied))
+    async for some in _yielding_batches(heapq.merge(*parts)):
+        merged += some
+    return merged
+
+
+async def _series_by_group(ctx: HandlerContext, argv: list[bytes], denied: bool) -> list[list[MatchedSeries]]:
     known, command = ctx.access.find_user(ctx.user), argv[0].decode()
     parts, size = list[list[MatchedSeries]](), 0
     async for strings in _query_leaders(ctx, argv):
@@ -67,10 +76,7 @@ async def _find_series(ctx: HandlerContext, argv: list[bytes], denied: bool = Tr
         parts.append(sorted(one for one in found if known is not None and known.user.may_read(one.key, command)))
         if denied and 3 * len(parts[-1]) < len(strings):
             raise resp.ReplyError(DENIED)
-    merged = list[MatchedSeries]()
-    async for some in _yielding_batches(heapq.merge(*parts)):
-        merged += some
-    return merged
+    return parts
 
 
 async def _query_leaders(ctx: HandlerContext, argv: list[bytes]) -> AsyncIterator[list[bytes]]:

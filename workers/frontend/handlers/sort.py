@@ -1,7 +1,7 @@
 """SORT and SORT_RO with patterns that name keys in other vShards: the values are fetched and sorted here.
 
-csrc/commands/cmd_sort.c handles sorts that stay within the sorted key's vShard. Elements and values are not read
-atomically, but STORE writes the result atomically. Does I/O: it waits for the parts.
+csrc/commands/cmd_sort.c handles sorts that stay within the sorted key's vShard. Elements and values are read between
+two distributed transactions, but not atomically. STORE then writes the result atomically. Does I/O: it waits.
 
 The atomic path that MULTI takes cannot replace this one: it has the limits of a script.
 """
@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from nodedb_node.errors import Kind
 from nodedb_node.native.kernels import slot_of_key
@@ -21,6 +22,7 @@ from workers import resp
 from workers.frontend.context import HandlerContext
 from workers.frontend.function_libraries import encode_rdb_length
 from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.handlers.keyspace import read_between_transactions
 from workers.frontend.handlers.multikey import TOO_LARGE, fetch_values
 
 NUMBER = re.compile(  # the syntax that strtod accepts
@@ -167,7 +169,7 @@ async def _fetch_elements(ctx: HandlerContext, key: bytes) -> tuple[str, list[by
     return kind, [one for one in found if isinstance(one, bytes)]
 
 
-async def sort(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+async def _sorted_values(ctx: HandlerContext, argv: list[bytes]) -> list[resp.Value]:
     order = parse_options(argv)
     kind, elements = await _fetch_elements(ctx, argv[1])
     weights: list[bytes | None] | None = None
@@ -183,7 +185,12 @@ async def sort(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     first = max(0, order.first)
     elements = elements[first:] if order.count < 0 else elements[first : first + order.count]
     columns = [await _fetch_by_pattern(ctx, pattern, elements) for pattern in order.gets or [b"#"]]
-    result: list[resp.Value] = [value for row in zip(*columns, strict=True) for value in row]
+    return [value for row in zip(*columns, strict=True) for value in row]
+
+
+async def sort(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    order = parse_options(argv)
+    result = await read_between_transactions(ctx, partial(_sorted_values, ctx, argv))
     if order.to is None:
         return resp.encode(result, ctx.resp)
     await _store_result(ctx, order.to, [value if isinstance(value, bytes) else b"" for value in result])
