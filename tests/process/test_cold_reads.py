@@ -52,11 +52,13 @@ def node(tmp_path_factory):
     with Node(tmp_path_factory.mktemp("cold"), SLOW, workers=2) as one:
         with one.start().client() as client, one.client(db=3) as other:
             for kind in KINDS:
-                piped(other if kind == "other" else client, [("SET", name, i) for i, name in enumerate(names(kind))])
+                unordered(
+                    other if kind == "other" else client, [("SET", name, i) for i, name in enumerate(names(kind))]
+                )
             for key in ("{a}hash", "{b}hash"):
                 client.hset(key, mapping={f"field{i}": i for i in range(FIELDS)})
                 other.hset(key, mapping=dict.fromkeys(range(FIELDS), "v" * 200))
-            piped(other, [("HSET", name, "a", 1) for name in names("long")])
+            unordered(other, [("HSET", name, "a", 1) for name in names("long")])
             for _ in range(10):
                 client.rpush("list", *[bytes(800)] * 4000)
             restart_cold(one, client)
@@ -78,6 +80,11 @@ def piped(client, commands, transaction=False):
     for words in commands:
         pipe.execute_command(*words)
     return pipe.execute()
+
+
+def unordered(client, commands):
+    """Without a distributed transaction, whose steps are parked one by one, and whose cleanup leaves a dirty row."""
+    return piped(client, [("CLIENT", "ORDER", "SLOT"), *commands, ("CLIENT", "ORDER", "STRICT")])[1:-1]
 
 
 def test_a_pipeline_of_reads(client):
@@ -145,7 +152,7 @@ def settled(node, name):
 def test_the_commands_of_a_pipeline_wait_together(node, commands):
     before = settled(node, "commands_parked_total")
     with node.client(db=3) as client:
-        assert piped(client, commands) == [0] * KEYS
+        assert unordered(client, commands) == [0] * KEYS
     assert 0 < settled(node, "commands_parked_total") - before < KEYS / 4
 
 
@@ -159,7 +166,7 @@ def test_a_pipeline_that_progresses_outlasts_the_deadline(tmp_path):
     """One thread needs about four seconds for these rows."""
     with Node(tmp_path, COMMON, workers=2) as one:
         with one.start().client() as client:
-            piped(client, [("SET", f"{{{tag}}}{i}", i) for tag in "ab" for i in range(2000)])
+            unordered(client, [("SET", f"{{{tag}}}{i}", i) for tag in "ab" for i in range(2000)])
             one.settings |= {"store.fetch_delay_us": 2000, "store.fetch_threads": 1, "clients.deadline_ms": 3000}
             restart_cold(one, client)
         with one.client(socket_timeout=120) as client:
@@ -195,7 +202,7 @@ def test_info_and_flushdb_do_not_block_the_worker(tmp_path):
     with Node(tmp_path, COMMON | {"store.fetch_delay_us": 200}, workers=2) as one:
         with one.start().client() as client, one.client(db=1) as other:
             for database in (client, other):
-                piped(database, [("SET", key, 1, "EX", 9000) for key in keys])
+                unordered(database, [("SET", key, 1, "EX", 9000) for key in keys])
             restart_cold(one, client)
         with one.client() as client, one.client(db=1) as other:
             before = settled(one, "store_blocking_reads_total")
@@ -242,7 +249,7 @@ def test_a_flush_in_a_transaction_fetches_its_vshards(tmp_path):
     with Node(tmp_path, SLOW, workers=2) as one:
         with one.start().client() as client, one.client(db=1) as other:
             for database in (client, other):
-                piped(database, [("SET", name, 1) for name in names("key")])
+                unordered(database, [("SET", name, 1) for name in names("key")])
             restart_cold(one, client)
         with one.client() as client, one.client(db=1) as other:
             assert piped(other, [("FLUSHDB",)], transaction=True) == [True]
@@ -262,7 +269,7 @@ def test_others_are_served_while_the_disk_does_not_answer(tmp_path):
     ]
     with Node(tmp_path, NEVER, workers=2) as one:
         with one.start().client() as client:
-            piped(client, [("SET", f"{{{tag}}}{i}", "old") for tag in "ab" for i in range(9)])
+            unordered(client, [("SET", f"{{{tag}}}{i}", "old") for tag in "ab" for i in range(9)])
             restart_cold(one, client)
         with one.client(socket_timeout=60) as client:
             links = []
