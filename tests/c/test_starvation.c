@@ -1,4 +1,5 @@
 /* test_starvation.c: under a steady stream of transactions, every other client is served within a few rounds. */
+#include "groups/vshard/expiry.h"
 #include "rounds_kit.h"
 
 #define BUSY 6u      /* clients that keep the stream going */
@@ -96,9 +97,32 @@ static void plain_writes_pass_transactions_that_wait_for_each_other(void)
     end_all(ws, cs, BUSY + 2);
 }
 
+static void expiry_passes_a_lock_on_other_keys(void)
+{
+    worker ws[WORKERS];
+    const char *locked = keys[0][1];
+    start_both(ws);
+    client c = connect_to(&ws[0]);
+    lines(&c, "set {%s}other 1 px 100\r\nset %s 1 px 100\r\n", locked, locked);
+    expect(ws, &c, "+OK\r\n+OK\r\n");
+    ws[1].stopped = true;
+    lines(&c, "mset %s 2 %s 2\r\n", locked, keys[1][1]);
+    send_all(ws, &c);
+    now_us += 200000;
+    const uint32_t pending = nd_engine_pending_count(ws[0].engine);
+    ND_ASSERT(ws[0].engine->locked_n == 1);
+    ND_ASSERT(nd_engine_sweep_expired(ws[0].engine, now_us / 1000 << 16, now_us, 100, 0) == 2);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == pending + 1);
+    ws[1].stopped = false;
+    ws[0].more = ws[1].more = true;
+    expect(ws, &c, "+OK\r\n");
+    end_all(ws, &c, 1);
+}
+
 int main(void)
 {
     choose_keys();
+    expiry_passes_a_lock_on_other_keys();
     local_transactions_go_before_the_next_lock();
     a_transaction_on_several_busy_vshards_gets_its_turn(false);
     a_transaction_on_several_busy_vshards_gets_its_turn(true);

@@ -2,6 +2,7 @@
 #include "groups/queues/lock_table.h"
 
 #include "base/clock.h"
+#include "base/database.h"
 #include "clients/progress.h"
 #include "engine/disturb.h"
 
@@ -156,14 +157,41 @@ uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_
     return ND_VSHARD_NONE;
 }
 
-/* Whether this worker may propose expiry or eviction deletes in the vShard. A leader must first hold a lease: only then
- * has it received the other members' clock readings, from which the time for key expiry is chosen. */
-bool may_propose_deletes(nd_engine *e, uint32_t vshard)
+/* A leader must first hold a lease: only then has it received the other members' clock readings, from which the time for
+ * key expiry is chosen. */
+static bool leads_writable_vshard(nd_engine *e, uint32_t vshard)
 {
     const group *g = replicated_group_of(e, vshard);
-    bool locked = e->locked_n && locks_blocking_vshard(e, e->expire_row, vshard) != ND_VSHARD_NONE;
-    return !halted_vshard_error(e, vshard) && !locked && (!g || (g->leads && g->lease_us)) &&
+    return !halted_vshard_error(e, vshard) && (!g || (g->leads && g->lease_us)) &&
            nd_store_fence_state(e->store, vshard) == ND_FENCE_OPEN;
+}
+
+static bool has_lock(const nd_engine *e, uint32_t vshard)
+{
+    return e->locked_n && locks_blocking_vshard(e, e->expire_row, vshard) != ND_VSHARD_NONE;
+}
+
+bool may_propose_deletes(nd_engine *e, uint32_t vshard)
+{
+    return !has_lock(e, vshard) && leads_writable_vshard(e, vshard);
+}
+
+bool may_delete_some_keys(nd_engine *e, uint32_t vshard)
+{
+    const key_filter *used = &e->locks->v[vshard].covered.used;
+    uint64_t common = has_lock(e, vshard) ? UINT64_MAX : 0;
+    for (uint32_t i = 0; i < FILTER_BITS / 64 && common; i++)
+        common &= used->bits[i];
+    return common != UINT64_MAX && leads_writable_vshard(e, vshard);
+}
+
+bool locks_allow_delete(const nd_engine *e, uint32_t vshard, const nd_arg *key)
+{
+    if (!has_lock(e, vshard))
+        return true;
+    const nd_arg argv[2] = {{(const uint8_t *)"unlink", 6}, *key};
+    return !nd_key_is_hidden(key) && !nd_key_is_reserved(key->ptr, key->len) &&
+           locks_allow_command(e, e->delete_row, vshard, argv, 2);
 }
 
 bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)

@@ -103,6 +103,10 @@ void locks_resume_waiting(nd_engine *e); /* resumes the commands queued on vShar
 /* Whether this worker may propose background deletes (expiry, eviction) in the vShard: the worker leads the group, the
  * group is not halted, and the vShard is neither locked by a transaction nor read-only as part of a mirror. */
 bool may_propose_deletes(nd_engine *e, uint32_t vshard);
+/* The same, but the vShard may have a lock on only some keys, as it nearly always has under many pipelines. Each key then
+ * needs locks_allow_delete. Hidden rows stay, since the lock's transaction may have staged them. */
+bool may_delete_some_keys(nd_engine *e, uint32_t vshard);
+bool locks_allow_delete(const nd_engine *e, uint32_t vshard, const nd_arg *key);
 void txn_progress_start_grace(nd_engine *e, deferred_cmd *k);
 void txn_progress_end_grace(nd_engine *e, deferred_cmd *k); /* the command gets one more ordinary deadline */
 

@@ -173,7 +173,7 @@ static void sample_row(void *ctx, const nd_arg *key, const nd_row *row)
         is_sql_owned_key(s->e, key) || ((s->e->evictor->policy & ND_EVICT_VOLATILE) && row->expire_ms == 0))
         return;
     const uint64_t hash = nd_rowhash_key(key->ptr, key->len);
-    if (is_already_chosen(s, hash))
+    if (is_already_chosen(s, hash) || !locks_allow_delete(s->e, s->vshard, key))
         return;
     evict_candidate *c = &s->found[s->n++];
     *c = (evict_candidate){.score = eviction_score(s, hash, row->expire_ms),
@@ -343,7 +343,7 @@ static void run_eviction_pass(nd_engine *e)
     pass p = {0};
     for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++) {
         const uint64_t count = nd_store_count(e->store, v) - exempt_usage(e, v).keys;
-        if (count && may_propose_deletes(e, v))
+        if (count && may_delete_some_keys(e, v))
             p.keys += p.counts[v - e->vshard_first] = count;
     }
     while (evict_sample(e, &p) && !p.is_done && !e->fatal && bytes_over_limit(e))

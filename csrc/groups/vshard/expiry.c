@@ -41,7 +41,7 @@ static void collect_expired_key(void *ctx, uint32_t vshard, const nd_arg *key, i
 
 static bool may_expire_keys_in_vshard(void *ctx, uint32_t vshard)
 {
-    return may_propose_deletes(((sweep_ctx *)ctx)->e, vshard);
+    return may_delete_some_keys(((sweep_ctx *)ctx)->e, vshard);
 }
 
 /* Prefetches from disk the internal row that holds the expiry time of a hash's fields. The command that deletes expired
@@ -76,11 +76,11 @@ int nd_engine_sweep_expired(nd_engine *e, uint64_t stamp, uint64_t now_us, uint3
         char text[24];
         int n = snprintf(text, sizeof text, "%lld", (long long)get64(p + 4));
         uint32_t next = 16 + get32(p + 12);
-        if (!may_propose_deletes(e, get32(p))) {
+        nd_arg key = {p + 16, get32(p + 12)};
+        if (!may_delete_some_keys(e, get32(p)) || !locks_allow_delete(e, get32(p), &key)) {
             at += next;
             continue;
         }
-        nd_arg key = {p + 16, get32(p + 12)};
         const bool fields = hash_key_from_expiry_row(&key); /* only some fields of a hash have expired, not the key */
         if (fields)
             prefetch_hash_expiry_row(e, get32(p), &(nd_arg){p + 16, get32(p + 12)});
