@@ -612,18 +612,17 @@ def test_the_command_prints_the_elements_of_an_array(client, keys):
     assert keys.execute_command("SQL", "SELECT * FROM t")[1] == ["['2025-01-02']", "['1.5']"]
 
 
-def test_a_plain_numeric_is_rounded_only_with_a_warning(client, keys):
-    warnings = []
-    client.execute("CREATE TABLE t (n numeric DEFAULT 100.0 / 3)")
-    client.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
-    for value, stored, warns in (
-        ("9" * 23, "9" * 23, False),
-        ("1.0 / 8", "0.125", False),
-        ("DEFAULT", "33.333333333333333", False),
-        ("2.0 / 3", "0.666666666666667", True),
+def test_a_plain_numeric_keeps_its_digits_or_refuses_them(client, keys):
+    client.execute("CREATE TABLE t (n numeric DEFAULT round(100.0 / 3, 4))")
+    for value, stored in (
+        ("9" * 23, "9" * 23),
+        ("1.0 / 8", "0.125"),
+        ("DEFAULT", "33.3333"),
+        ("0.1::float8 + 0.2", "0.3"),
     ):
         assert rows(client, f"INSERT INTO t VALUES ({value}) RETURNING n::text") == [(stored,)]
-        assert warnings == ['a value for column "n" was rounded to 15 decimal places'] * warns
+    for text in ("INSERT INTO t VALUES (1.123456789012345678)", "ALTER TABLE t ALTER n SET DEFAULT 100.0 / 3"):
+        assert state(client, text) == "0A000"
     assert state(client, "UPDATE t SET n = 0.0000000000000001") == "0A000"
     with pytest.raises(redis.ResponseError, match="rounding is not supported"):
         keys.execute_command("SQL", "UPDATE t SET n = 0.3333333333333333")

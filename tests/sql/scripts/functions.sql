@@ -20,7 +20,7 @@ UPDATE f SET id = id # 1 WHERE id BETWEEN SYMMETRIC 3 AND 1 AND doc ? '$ref' RET
 SELECT id # 1, id # 2, made < current_timestamp(0) + INTERVAL '1 s' FROM f WHERE id = 3
 SELECT concat(n, 'x'), concat_ws('-', n, n), n || '', format('%s', n), to_jsonb(n), jsonb_build_object('n', n) FROM f ORDER BY id
 SELECT doc -> '$ref', doc ->> '$ref', doc -> '', doc ->> '' FROM f ORDER BY id
-INSERT INTO f (id, n) VALUES (6, 99999999999999999999999.000000000000001), (7, 1.0 / 3), (8, 100.0 / 3)
+INSERT INTO f (id, n) VALUES (6, 99999999999999999999999.000000000000001), (7, round(1.0 / 3, 15)), (8, round(100.0 / 3, 15))
 SELECT round(n, 15), to_hex(id + 4), lpad(id::text, 2) FROM f ORDER BY id
 DROP TABLE f
 SELECT 2 BETWEEN SYMMETRIC CASE WHEN true AND true THEN 3 END AND (1), (1, 2) BETWEEN SYMMETRIC (2, 0) AND (1, 1), 'ab'::char, |/ 4 + 5

@@ -13,10 +13,11 @@ from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
 from workers.engines.sql.ddl.definitions import SequenceCounterChange
 from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
+from workers.engines.sql.rewrite.former_rules import computed_texts
 from workers.engines.sql.schema.owned_keys import staging_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import CURRENT_RULES, Table
-from workers.engines.sql.values import assignment, storing
+from workers.engines.sql.values import storing
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.wire import Dialect
 from workers.engines.sql.write import constraints
@@ -53,8 +54,8 @@ class TableRebuilder:
             column = after.columns[place]
             if expression:
                 rules = CURRENT_RULES if place < len(before.columns) else column.rules  # USING is not stored
-                texts = await evaluate_stored(self._select, before, "USING", expression, rules, rows)
-                texts = assignment.round_plain_numerics(texts, column) if column.expression else texts
+                values = await evaluate_stored(self._select, before, "USING", expression, rules, rows)
+                texts = (computed_texts if column.expression else storing.assigned_texts)(values, column)
             else:
                 texts = [
                     *map(

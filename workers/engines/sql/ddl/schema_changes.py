@@ -37,6 +37,7 @@ from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import is_volatile, parse_expression_tree, referenced_sequences
 from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
+from workers.engines.sql.rewrite.former_rules import computed_texts
 from workers.engines.sql.schema.claims import only_adds
 from workers.engines.sql.schema.owned_keys import (
     bucket_keys,
@@ -58,7 +59,7 @@ from workers.engines.sql.schema.table import (
     Table,
 )
 from workers.engines.sql.txn.fences import TableRedefined, bump_schema_fences
-from workers.engines.sql.values import assignment, storing
+from workers.engines.sql.values import storing
 from workers.engines.sql.values.ordered_keys import OrderedIndex, entry_commands
 from workers.engines.sql.wire import Changes, Dialect, Redefine
 from workers.engines.sql.write import constraints, per_row
@@ -436,9 +437,8 @@ class SchemaChanger:
         found = await per_row.evaluate_per_row(
             self._select, "DEFAULT", f"({column.default})", QueryScope(is_definition=True, rules=column.rules)
         )
-        texts = storing.column_values_as_text(found.column(0))
-        if "A_Const" not in parse_expression_tree(column.default):
-            texts = assignment.round_plain_numerics(texts, column)
+        is_constant = "A_Const" in parse_expression_tree(column.default)
+        texts = (storing.assigned_texts if is_constant else computed_texts)(found.column(0), column)
         return storing.normalize_values(texts, table, column, self._dialect)[0]
 
     async def _check_default(self, table: Table, column: Column) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from workers.engines.sql.parse.postgres import walk_nodes
@@ -59,13 +59,20 @@ def _must_run_once(value: Node) -> bool:
 
 def expand(template: str, arguments: Sequence[Node], call: Node | None = None) -> Node:
     """Fills in an implementation. A lambda binds the arguments if one of them may not be repeated."""
+    return expand_with(
+        template, arguments, lambda values: (call or {}) | {"arguments": function_call_node("", *values)["arguments"]}
+    )
+
+
+def expand_with(template: str, arguments: Sequence[Node], build_native: Callable[[list[Node]], Node]) -> Node:
+    """Like `expand`, with a function that builds `native` from the arguments."""
     values, words = dict(zip(ARGUMENT_NAMES, arguments, strict=False)), re.findall(r"\w+", template)
     repeated = [one for name, one in values.items() if words.count(name) + words.count("native") > 1]
     in_lambda = [values[word] for word in re.findall(r"\w+", template.partition("lambda")[2]) if word in values]
     binds = any(map(_must_run_once, repeated)) or has_volatile_call(in_lambda)
     bound = {name: one for name, one in values.items() if binds and not is_constant(one)}
     values |= {name: fill_template(f"given['{name}']") for name in bound}
-    native = (call or {}) | {"arguments": function_call_node("", *values.values())["arguments"]}
+    native = build_native([*values.values()])
     body, fields = fill_template(template, native=native, **values), ", ".join(f"'{one}': {one}" for one in bound)
     if not bound:
         return body

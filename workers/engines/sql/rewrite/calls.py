@@ -26,7 +26,16 @@ from workers.engines.sql.rewrite.bound_call import Call, JsonPath, expand
 from workers.engines.sql.rewrite.functions import text_operation_node
 from workers.engines.sql.rewrite.json_semantics import json_operation_node, to_json
 from workers.engines.sql.rewrite.literals import read_string
-from workers.engines.sql.rewrite.numeric_semantics import decimal_size_of_text, decimal_size_of_type, wide_common_type
+from workers.engines.sql.rewrite.numeric_semantics import (
+    AS_FLOAT,
+    ROUNDABLE,
+    allow_further_places,
+    decimal_size_of_text,
+    decimal_size_of_type,
+    exact_power,
+    plain_numeric_cast,
+    wide_common_type,
+)
 from workers.engines.sql.rewrite.rules import RULES, TYPE_TITLE, search_by_pattern
 from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Resolved, Signature, families_of, resolve
 from workers.engines.sql.rewrite.sql_type import (
@@ -51,6 +60,7 @@ from workers.engines.sql.values.types import VARCHAR
 
 CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
 TRIMMED = "trimmed"  # the field that marks a cast to char(n), whose value lacks trailing spaces as a column's does
+POWERS = ("^", "pow", "power")
 IGNORES_DIMENSIONS = ("&&", "@>", "<@", "array_to_string")  # these see only the elements of an array of arrays
 SEES_PADDING = re.compile(r"!?~~.*|regexp_like|similar_to|octet_length|concat.*|format|to_jsonb?|jsonb?_build_.*")
 
@@ -81,6 +91,7 @@ class CallRewriter:
         self.binder, self._type_of, self._enums = binder, binder.type_of, enums
         self.parameter_types = dict[int, SqlType]()  # what their contexts expect
         self.extractions = list[tuple[Node, JsonPath]]()
+        self.has_grouped_cast = False  # a cast to numeric may be a key of GROUP BY, so all its uses must be alike
         self.zoned_locations = set[int]()  # where the text has strings that were read as timestamptz
 
     def _resolve(self, name: str, kinds: tuple[SqlType, ...]) -> Resolved | None:
@@ -92,6 +103,8 @@ class CallRewriter:
             self.parameter_types.setdefault(node["parameter"], kind)
         for element in node["children"] if node["type"] == "ARRAY_CONSTRUCTOR" and kind.dimensions else ():
             self.read_literal(element, kind.element if "parameter" in element else UNRESOLVED)
+        if AS_FLOAT in node and kind.family is Family.FLOAT:  # a long numeric would be rounded twice
+            replace_node(node, cast_to(string_node(node[AS_FLOAT]), kind))
         if is_string_constant(node):
             if kind.element.family is Family.TIMESTAMPTZ and "query_location" in node:
                 self.zoned_locations.add(node["query_location"])
@@ -152,6 +165,10 @@ class CallRewriter:
         name, own = element.get("type_name", "").lower(), self._type_of(value)
         if is_string_constant(value) and not value.get("query_location_length"):  # as in timestamptz '…'
             value |= {field: node[field] for field in node.keys() & {"query_location"}}
+        if name in ("decimal", "numeric") and element is target and not node["try_cast"]:
+            if cast := self._cast_keeping_digits(value, target):
+                return cast
+            own = self._type_of(value)
         if name in ("decimal", "numeric") and not element["children"]:
             exact = decimal_size_of_type(own.element)
             sizes = DIGITS_MAX, exact.scale if exact else NUMERIC_SCALE
@@ -183,6 +200,25 @@ class CallRewriter:
             node = function_call_node("left", node, target["children"][0]) | {BOUND: kind}
         return node | {TYPE_TITLE: VARCHAR.title} if name == "varchar" else node
 
+    def _cast_keeping_digits(self, value: Node, numeric: Node) -> Node | None:
+        """A cast to a numeric, if it needs more than duckdb's."""
+        if not numeric["children"]:
+            cast = plain_numeric_cast(value, self._type_of(value))
+            if cast and self.has_grouped_cast:
+                del cast[ROUNDABLE]
+            return cast
+        if sizes := self.binder.named_type(numeric).precision_and_scale:
+            allow_further_places(value, sizes[1])
+        return None
+
+    def allow_places_in_comparison(self, operands: list[Node]) -> None:
+        for operand in (operand for operand in operands if ROUNDABLE in operand):
+            sizes = [decimal_size_of_type(self._type_of(other)) for other in operands if other is not operand]
+            allow_further_places(operand, max(size.scale if size else NUMERIC_SCALE for size in sizes))
+
+    def _power(self, arguments: list[Node]) -> Node | None:
+        return exact_power(arguments, [*map(self._type_of, arguments)])
+
     def _check_json_constant(self, value: Node) -> None:
         inspect_constant(value, _check_json)
 
@@ -204,6 +240,8 @@ class CallRewriter:
         return expand("list_transform(x, lambda one: text_operation('inet', [one]))", [value]) | {BOUND: kind}
 
     def rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
+        if name in POWERS and (power := self._power(arguments)):
+            return power
         if name == "row" or SEES_PADDING.fullmatch(name):
             self.restore_spaces(arguments, pads=name != "row")
         for array in arguments if name in IGNORES_DIMENSIONS else ():
@@ -242,6 +280,8 @@ class CallRewriter:
 
     def convert(self, value: Node, family: str, beside: SqlType = UNRESOLVED) -> Node:
         """A value as an argument of a family. `beside` is the type of another argument."""
+        if family == "float" and AS_FLOAT in value:
+            self.read_literal(value, DOUBLE)
         kind = self._type_of(value)
         if family in ("printed", "output"):
             self.check_printable(value)

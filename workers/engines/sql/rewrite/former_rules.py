@@ -10,30 +10,34 @@ import functools
 from collections.abc import Mapping, Sequence
 
 import duckdb
+import pyarrow as pa
 
 from workers.engines.sql.parse.syntax_tree import Node, arguments_of, replace_node
 from workers.engines.sql.rewrite import rules
 from workers.engines.sql.rewrite.binder import BOUND, Binder
 from workers.engines.sql.rewrite.bound_call import Call, expand
 from workers.engines.sql.rewrite.calls import TRIMMED, CallRewriter
-from workers.engines.sql.rewrite.numeric_semantics import exact_constant
+from workers.engines.sql.rewrite.numeric_semantics import AS_FLOAT, exact_constant, rounded_call
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter
 from workers.engines.sql.rewrite.signatures import ALL_SIGNATURES, Resolved, Signature, parse_signatures, resolve_among
 from workers.engines.sql.rewrite.sql_type import BPCHAR, Family, SqlType
-from workers.engines.sql.schema.table import Table
+from workers.engines.sql.schema.table import FORMER_RULES, Column, Table
+from workers.engines.sql.values.assignment import round_plain_numerics
+from workers.engines.sql.values.storing import Texts, assigned_texts, column_values_as_text
 from workers.engines.sql.values.types import type_named
 
 NATIVE = "native"  # the field for the position of duckdb's own call, in a node that converts its result
-# These replace all lines of signature_table.py that have their names.
+# These replace the lines of signature_table.py that have the same names and parameters.
 FORMER_LINES = parse_signatures(r"""
-to_timestamp(float) timestamptz
+* //(float, float)
+::numeric(float4) = x::VARCHAR
+::numeric(float) = x::VARCHAR
 to_timestamp(text, fields) timestamptz = strptime(x, y)
 to_date(text, fields) date = strptime(x, y)
 json_strip_nulls(json) jsonb = @json strip_nulls
-json_object(texts) = @refused use json_build_object
 json_object(any, any)
 """)
-SIGNATURES = FORMER_LINES + [line for line in ALL_SIGNATURES if all(line.name != own.name for own in FORMER_LINES)]
+SIGNATURES = [next((own for own in FORMER_LINES if own[:2] == line[:2]), line) for line in ALL_SIGNATURES]
 
 
 def describe_former_parts(table: Table) -> str:
@@ -41,6 +45,13 @@ def describe_former_parts(table: Table) -> str:
     if not (names := table.parts_with_former_rules):
         return ""
     return f"the expressions of {', '.join(names)} keep the meanings of version 0.10.0 until they are defined again"
+
+
+def computed_texts(values: pa.ChunkedArray, column: Column) -> Texts:
+    """The results of a column's default or generation expression, as the texts that it is assigned."""
+    if column.rules == FORMER_RULES:
+        return round_plain_numerics(column_values_as_text(values), column)
+    return assigned_texts(values, column)
 
 
 @functools.lru_cache(1_024)
@@ -63,6 +74,7 @@ class FormerCallRewriter(CallRewriter):
     rules = rules.RULES | {
         "age": _age,
         "age_today": lambda call: _age(rules.since_today(call)),
+        "arithmetic": rounded_call,
         "extract": functools.partial(rules.extract_field, of_infinity="NULL"),
         "to_char": rules.format_time,
         "type_name": _type_name,
@@ -77,6 +89,12 @@ class FormerCallRewriter(CallRewriter):
 
     def read_alternative(self, node: Node, kind: SqlType) -> None:
         self.read_literal(node, kind)
+
+    def _cast_keeping_digits(self, value: Node, numeric: Node) -> None:
+        """A plain numeric rounds to its 15 places."""
+
+    def _power(self, arguments: list[Node]) -> None:
+        """All powers are floats."""
 
     def _check_json_constant(self, value: Node) -> None:
         """NaN and trailing commas pass."""
@@ -115,7 +133,7 @@ class FormerRewriter(Rewriter):
         super().__init__(cursor, context._replace(mixes_types=True), now)
 
     def _rewrite_constant(self, node: Node) -> Node:
-        return exact_constant(node)
+        return {field: part for field, part in exact_constant(node, chars_max=15).items() if field != AS_FLOAT}
 
     def _rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
         call = super()._rewrite_call(node, name, arguments)

@@ -23,7 +23,7 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
     without_casts,
 )
-from workers.engines.sql.rewrite import json_texts, json_values, patterns, wide_numerics
+from workers.engines.sql.rewrite import exact_digits, json_texts, json_values, patterns, wide_numerics
 from workers.engines.sql.rewrite.interval_fields import parse_with_fields
 from workers.engines.sql.rewrite.time_texts import respell_time
 from workers.engines.sql.schema.addresses import parse_address
@@ -201,6 +201,11 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "interval": lambda text: INTERVAL_TEXT.format(*parse_interval(text)),
     "interval fields": lambda text, *numbers: INTERVAL_TEXT.format(*parse_with_fields(text, *map(int, numbers))),
     "divide": lambda text, by: INTERVAL_TEXT.format(*divide_interval(parse_interval(text), float(by))),
+    "quotient": exact_digits.quotient,
+    "power": exact_digits.power,
+    "numeric from float": exact_digits.plain_from_float,
+    "numeric from text": exact_digits.plain_from_text,
+    "roundable": exact_digits.with_sticky_digit,
     "time": respell_time,
     "zone": zone_in_expression,
     "zone of timestamp": zone_of_timestamp,

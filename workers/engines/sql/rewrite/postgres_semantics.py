@@ -63,6 +63,7 @@ from workers.engines.sql.rewrite.late_calls import postpone_calls
 from workers.engines.sql.rewrite.numeric_semantics import (
     check_constant_range,
     exact_constant,
+    is_plain_numeric_cast,
     recursive_type,
     wide_common_type,
 )
@@ -200,6 +201,9 @@ class Rewriter:
 
     def _bind_select(self, query: Node, scope: Scope) -> Columns:
         if query["group_sets"]:
+            self.calls.has_grouped_cast |= any(
+                map(is_plain_numeric_cast, (*query["group_expressions"], *query["select_list"]))
+            )
             add_dependent_columns(
                 query, {name: one for name, one in self._binder.tables.items() if name not in scope.ctes}
             )
@@ -469,6 +473,7 @@ class Rewriter:
         if len(found) > 1 and not self._context.mixes_types:
             raise SqlError("42883", f"a {found[0]} cannot be compared with a {found[1]}", "add a cast")
         kind = self.calls.read_literals(operands)
+        self.calls.allow_places_in_comparison(operands)
         with_spaces = (BPCHAR, UNTYPED) if kind == BPCHAR else (BPCHAR,)
         untrimmed = [one for one in operands if self._type_of(one) in with_spaces]
         for one in untrimmed:

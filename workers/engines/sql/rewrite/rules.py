@@ -59,10 +59,6 @@ UNICODE_CLASSES_MAX = 4
 # ---- numbers and aggregates ----
 
 
-def _exact_arithmetic(call: Call) -> Node | str:
-    return numeric_semantics.rewrite_call(call.node, call.name, call.arguments, call.kinds)
-
-
 def _to_number(call: Call) -> str:
     return to_number_template(call.text(1))
 
@@ -367,7 +363,7 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "add_interval": zoned_arithmetic.add_interval,
     "age": _age,
     "age_today": lambda call: _age(since_today(call)),
-    "arithmetic": _exact_arithmetic,
+    "arithmetic": numeric_semantics.rewrite_call,
     "array_length": _array_length,
     "array_text": _array_text,
     "build_json": _build_json,

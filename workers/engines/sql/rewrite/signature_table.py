@@ -32,7 +32,8 @@ SIGNATURES = r"""
 ::int(text) = CASE WHEN NOT regexp_full_match(x, '\s*[+-]?\d+\s*')
     THEN error('SQLSTATE 22P02: invalid input syntax for type integer: "' || left(x, 64) || '"') ELSE x END
 ::int ::float(int|numeric|float)
-::numeric(float) = x::VARCHAR
+::numeric(float4) = printf('%.6g', x)
+::numeric(float) = printf('%.15g', x)
 ::numeric ::float(text|int|numeric)
 ::text(inet) text = CASE WHEN contains(x, '/') THEN x WHEN contains(x, ':') THEN x || '/128' ELSE x || '/32' END
 ::inet(text) = @python inet
@@ -46,7 +47,9 @@ SIGNATURES = r"""
 ::time(time|timestamp)
 
 + - * // % mod(int|numeric, int|numeric) = @arithmetic
-+ - * //(float, float)
++ -(float, float)
+* //(float, float) = CASE WHEN abs(native) IN (0, 'inf') AND abs(x) NOT IN (0, 'inf') AND abs(y) NOT IN (0, 'inf')
+    THEN error('SQLSTATE 22003: value out of range: overflow or underflow') ELSE native END
 -(int4) = 0 - x
 - @ abs(float|int|numeric)
 & | gcd lcm(int, int)

@@ -12,10 +12,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from workers.engines.sql.database import UNDERFLOW
+from workers.engines.sql.rewrite.exact_digits import SIGNIFICANT_MIN
 from workers.engines.sql.schema.table import DIGITS_MAX
 
 PRODUCT, QUOTIENT = "wide_product", "wide_quotient"
-SIGNIFICANT_MIN = 6  # digits that a rounded product must keep
 
 
 def register_numeric_functions(db: duckdb.DuckDBPyConnection) -> None:

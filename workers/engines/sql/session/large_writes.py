@@ -94,7 +94,6 @@ class LargeWrites:
             names = tables_to_claim(table.name, await state.block.latest_definitions(None))
             await self._definitions.prepare_for_ddl([*names, *state.transaction.involved_tables()], True)
             writer = self._writes.statement_writer(table, transaction, query, bound)
-            writer.warn = outcome.warn
             pending = await select(writer)
             await state.block.claim_tables(names)  # an isolated transaction has watched the tables again
             state.block.note_stored_rows()

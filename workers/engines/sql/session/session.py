@@ -152,9 +152,7 @@ class Session(SessionState):
         if word in WRITES and (is_locked or not has_locking_clause(statement)):
             step = await (self._writes if is_locked else self._large_writes).run_write_statement(statement, parameters)
             count = len(step.rows) if step.count is None else step.count
-            return StatementResult(
-                f"{word}{' 0' * (word == 'INSERT')} {count}", step.result, count, warning=step.warning
-            )
+            return StatementResult(f"{word}{' 0' * (word == 'INSERT')} {count}", step.result, count)
         if accepted := owned_ddl.parse_without_effect(statement):
             return StatementResult(accepted[0], None, notice=accepted[1])
         _refuse_missing_features(statement)

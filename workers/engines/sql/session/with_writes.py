@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from msgspec import structs
-
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, walk_nodes
 from workers.engines.sql.parse.with_writes import Part, split_parts
@@ -46,11 +44,10 @@ class WithWrites:
             state.mode, state.check_result, self._queries.common = mode, self._check_result, {}
 
     async def _attempt(self, parts: list[Part]) -> StatementResult:
-        self._state.check_result, self._queries.common, warning = None, {}, ""
+        self._state.check_result, self._queries.common = None, {}
         try:
             for part in parts:
                 found = await (self._write if part.writes else self._read)(part.statement)
-                warning = warning or found.warning
                 if part.name and (rows := found.table) is not None:
                     if len(part.columns) > rows.num_columns:
                         raise SqlError("42P10", f'WITH query "{part.name}" has fewer columns than names')
@@ -62,7 +59,7 @@ class WithWrites:
         except SqlError:
             self._state.transaction.roll_back_to_step(self._first_step)
             raise
-        return structs.replace(found, warning=warning)
+        return found
 
     async def _write(self, statement: Statement) -> StatementResult:
         written = {

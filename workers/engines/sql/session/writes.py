@@ -55,8 +55,6 @@ class Writes:
             check_target_names(table, table_spelling, column_spellings)
             writer = self._writer_for_table(table, self._state.bind_plan(source, parameters))
             step = StatementStep(table, locks, locks_early=True)
-            if isinstance(writer, OwnedTableWriter) and self._state.dialect.postgres:
-                writer.warn = step.warn
             await self._state.transaction.compute_step(
                 step,
                 writer.update(statement, step) if isinstance(statement, dml.Update) else writer.insert(statement, step),

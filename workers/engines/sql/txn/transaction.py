@@ -142,10 +142,6 @@ class StatementStep:
     timing: dict[str, bool] | None = None  # the modes after SET CONSTRAINTS
     count: int | None = None  # changed rows; `rows` has two keys for a changed primary key
     result: pa.Table | None = None  # the rows of RETURNING
-    warning: str = ""
-
-    def warn(self, message: str) -> None:
-        self.warning = message
 
     def lock_conflicting_rows(self, keys: Iterable[str]) -> None:
         """ON CONFLICT DO UPDATE locks a row even if its WHERE then leaves it alone."""

@@ -80,7 +80,8 @@ def invalid_value_error(text: str, column: Column) -> SqlError:
     if column.type.startswith(NUMBERS) and NUMBER.fullmatch(text):
         number, places = Decimal(text), NUMERIC_SCALE if column.type == PLAIN_NUMERIC else 0
         if column.type in (*INTEGERS, PLAIN_NUMERIC) and (scaled := number.scaleb(places, ROUNDING)) != int(scaled):
-            return SqlError("0A000", f"rounding is not supported: {what}", "use round() or a cast")
+            hint = f"use round(…, {places}), or declare the column as numeric(precision, scale)"
+            return SqlError("0A000", f"rounding is not supported: {what}", hint if places else "use round() or a cast")
         return SqlError("22003", f"value out of range: {what}")
     if column.type.startswith("DECIMAL") and text.lower().lstrip("+-") in ("nan", "inf", "infinity"):
         return SqlError("0A000", f"only finite numbers are supported: {what}")

@@ -34,6 +34,7 @@ from workers.engines.sql.wire import Dialect
 Texts = list[str | None]
 
 FEW_VALUES = 32  # Arrow is faster above this number of values
+REAL_DIGITS, DOUBLE_DIGITS = 6, 15  # the significant digits that a float keeps when it becomes a numeric
 WITHOUT_ZONE = re.compile(MOMENT)
 
 
@@ -43,6 +44,15 @@ def column_values_as_text(values: pa.Array | pa.ChunkedArray) -> Texts:
     whole = unpadded_texts(whole) if extension_type_name(whole.type) else whole
     text = whole if pa.types.is_boolean(whole.type) else encode_column(whole, False)
     return list(text.cast(pa.string()).to_pylist())
+
+
+def assigned_texts(values: pa.Array | pa.ChunkedArray, column: Column) -> Texts:
+    """The values of a query's column, as the texts for a column of an owned table."""
+    if not (column.type.startswith("DECIMAL") and pa.types.is_floating(values.type)):
+        return column_values_as_text(values)
+    digits = REAL_DIGITS if values.type == pa.float32() else DOUBLE_DIGITS
+    texts = [None if number is None else f"{number:.{digits}g}" for number in values.to_pylist()]
+    return assignment.round_plain_numerics(texts, column)
 
 
 def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialect) -> Texts:

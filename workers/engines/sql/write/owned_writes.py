@@ -35,9 +35,10 @@ from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
 from workers.engines.sql.plan.statements import plan_compiled_update
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
+from workers.engines.sql.rewrite.former_rules import computed_texts
 from workers.engines.sql.run.execute import TARGET
 from workers.engines.sql.schema.sequences import ColumnSequence
-from workers.engines.sql.schema.table import ALWAYS, NUMERIC_SCALE, PLAIN_NUMERIC, ROW_KEY, Check, Column, Index, Table
+from workers.engines.sql.schema.table import ALWAYS, ROW_KEY, Check, Column, Index, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.transaction import (
     ROWS_MAX,
@@ -96,7 +97,6 @@ class OwnedTableWriter:
         self._references_to_enforce = references_to_enforce
         self.table, self._transaction, self._fences, self._select = table, transaction, fences, select
         self.children: Children | None = None  # provides writers for cascades; None makes all foreign keys NO ACTION
-        self.warn: Callable[[str], None] | None = None  # None if the client cannot receive a warning
         self._dialect, self._bound, self._scan = bound.dialect, bound, scan
         self._names = table.column_names
         self._column_positions = partial(column_positions, table, self._names)
@@ -105,15 +105,11 @@ class OwnedTableWriter:
         return CachingRowReader(self._transaction, self._fences, step)
 
     def _normalize_values(self, place: int, given: Texts) -> Texts:
-        column = self.table.columns[place]
-        if (
-            self.warn
-            and column.type == PLAIN_NUMERIC
-            and (rounded := assignment.round_plain_numerics(given, column)) != given
-        ):
-            self.warn(f'a value for column "{column.name}" was rounded to {NUMERIC_SCALE} decimal places')
-            given = rounded
-        return storing.normalize_values(given, self.table, column, self._dialect)
+        return storing.normalize_values(given, self.table, self.table.columns[place], self._dialect)
+
+    def _assigned_texts(self, update: Update, values: Sequence[pa.ChunkedArray]) -> list[Texts]:
+        columns = (self.table.columns[place] for place in self._column_positions(update.assignments))
+        return [*map(storing.assigned_texts, values, columns)]
 
     def _to_arrow(self, rows: Sequence[Texts]) -> pa.Table:
         """Converts stored rows to an Arrow table."""
@@ -179,9 +175,8 @@ class OwnedTableWriter:
                 table, ("GENERATED", column.name), partial(_compile_generated, column), table.name.lower()
             )
             return evaluate_rows(compute, self._bound.frame, [*keyed.items()], len(table.columns))
-        return assignment.round_plain_numerics(
-            await evaluate_stored(self._select, table, "GENERATED", column.expression, column.rules, keyed), column
-        )
+        values = await evaluate_stored(self._select, table, "GENERATED", column.expression, column.rules, keyed)
+        return computed_texts(values, column)
 
     async def _check_row_constraints(self, rows: list[Texts]) -> None:
         """Enforces NOT NULL and CHECK constraints."""
@@ -217,7 +212,7 @@ class OwnedTableWriter:
             return [compute(self._bound.frame) for _ in range(count)]
         query = f"SELECT ({column.default}) FROM range({count})"
         found = await self._select(query, QueryScope(is_definition=True, rules=column.rules))
-        return assignment.round_plain_numerics(storing.column_values_as_text(found.column(0)), column)
+        return computed_texts(found.column(0), column)
 
     async def find_rows(self, write: Insert | Update, step: StatementStep) -> None:
         """Does the reads with which the write begins."""
@@ -255,7 +250,7 @@ class OwnedTableWriter:
 
         async def changes(reader: CachingRowReader, part: range) -> list[RowChange]:
             whole = {
-                place: storing.column_values_as_text(values[part.start : part.stop])
+                place: storing.assigned_texts(values[part.start : part.stop], self.table.columns[place])
                 for place, values in queried.items()
             }
             rows = await self._build_new_rows(whole, cells, part)
@@ -307,7 +302,7 @@ class OwnedTableWriter:
             if found.shape != (1, len(some)):
                 raise SqlError("0A000", "each expression in VALUES must give exactly one value")
             for (place, number, _), value in zip(some, found.columns, strict=True):
-                cells.setdefault(place, {})[number] = storing.column_values_as_text(value)[0]
+                cells.setdefault(place, {})[number] = storing.assigned_texts(value, self.table.columns[place])[0]
         return cells
 
     async def _build_new_rows(self, whole: dict[int, Texts], cells: Cells, part: range) -> list[Texts]:
@@ -410,7 +405,7 @@ class OwnedTableWriter:
         query += f" ON {alias}.{key} = {EXCLUDED}.{key} WHERE ({update.where or 'true'})"
         local = {GIVEN: storing.to_arrow(self.table, old), PROPOSED: storing.to_arrow(self.table, proposed)}
         found = await self._select(query, self._expression_scope(f"{picked} {update.where}", reader.step, local))
-        values = [*map(storing.column_values_as_text, found.columns[1:])]
+        values = self._assigned_texts(update, found.columns[1:])
         return await self._apply_assignments(update, {key: old[key] for key in found.column(0).to_pylist()}, values)
 
     # ---- UPDATE and DELETE ----
@@ -522,7 +517,7 @@ class OwnedTableWriter:
             old = await reader.existing_rows(keys := first.to_pylist())
             if len(old) < len(keys):  # nodes of 0.10.0 flush rows in spite of locks
                 raise StaleRead
-            return await self._apply_assignments(update, old, [*map(storing.column_values_as_text, values)])
+            return await self._apply_assignments(update, old, self._assigned_texts(update, values))
 
         return PendingRows(found.num_rows, changes)
 
@@ -537,7 +532,7 @@ class OwnedTableWriter:
         for seen, stored in zip(found.columns, current.columns, strict=False):
             if not _columns_equal(seen, stored):
                 raise StaleRead(table, keys)
-        return old, [*map(storing.column_values_as_text, found.columns[len(needed) :])]
+        return old, self._assigned_texts(update, found.columns[len(needed) :])
 
     async def _apply_assignments(self, update: Update, old: dict[str, Texts], values: list[Texts]) -> list[RowChange]:
         """Returns the changes of an UPDATE or DELETE. `values` has the assigned values by column."""
@@ -593,7 +588,7 @@ def _compile_generated(column: Column, compiler: Compiler) -> Compute:
 
 async def evaluate_stored(
     select: Select, table: Table, clause: str, expression: str, rules: int, rows: dict[str, Texts]
-) -> Texts:
+) -> pa.ChunkedArray:
     """Has duckdb compute an expression of a definition for each row. Raises SqlError."""
     scope = QueryScope(
         None, {GIVEN: storing.to_arrow(table, rows)}, without=table.name, is_definition=True, rules=rules
@@ -602,7 +597,7 @@ async def evaluate_stored(
     found = await per_row.evaluate_per_row(select, clause, f"({expression})", scope, source, quote_identifier(ROW_KEY))
     if found.shape != (len(rows), 1):
         raise SqlError("0A000", "the expression must give exactly one value for each row")
-    return storing.column_values_as_text(found.column(0))
+    return found.column(0)
 
 
 async def failed_checks(select: Select, table: Table, checks: list[Check], rows: pa.Table) -> list[Check]:
