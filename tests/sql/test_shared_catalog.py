@@ -37,14 +37,11 @@ STATISTICS = r"\b(stddev|var|corr|covar|regr)\w*\("
 # The calls that may differ, and the words with which the manual's table of differences says so.
 DIFFERENCES = {
     rf"{STATISTICS}.*'(NaN|-?Infinity)'": "Statistical aggregates of `NaN` or `Infinity` may differ",
-    r"\b(stddev|var)\w*\(.*::(int|numeric)": "`stddev` and constants as long as `1e20` give `double precision`",
-    r"^extract\('julian'": "`extract(julian …)` has six decimal places",
-    r"^to_(date|timestamp)\('%_'": "has no year, it is 1900",
-    r"\b(min|max)\(.*::bpchar": "`min` and `max` of `bpchar` count trailing spaces",
-    r"unnest\(ARRAY\[\[": "`unnest` removes only one dimension",
-    r"::json ->>": "`->` and `->>` may respell spaces and numbers",
+    r"\b(stddev|var)\w*\(.*::(int|numeric)": "`stddev`, a power with a fraction as its exponent, and a constant",
+    r"^extract\('julian'": "and `extract(julian …)` six",
+    r"\b(min|max)\(.*::bpchar": "Trailing spaces count in `min` and `max` of `bpchar`",
     r"::timetz": "A selected `timetz` has the type `time` and lacks its offset",
-    r"::bit varying >> '-1'": "A bit string that is shifted by a negative count follows DuckDB",
+    r"::bit varying >> '-1'": "shifts of a bit string by a negative count, follow DuckDB",
     r"::int2 <<": "`<<` on a `smallint` gives an `integer`",
 }
 FAULT_OF_POSTGRESQL = re.compile(r"^right\(.*'-2147483648'")  # it overflows when it negates the count

@@ -22,7 +22,7 @@ ANSWER_BYTES_MAX = 256 << 20
 BATCH_ROWS = 10_000
 MESSAGE_MAX = 1_000  # characters of an error message, which may quote a long value
 # Processes run each other's fragments only if this is equal: hashes and the states of aggregates change with duckdb.
-ENGINE = f"fragments 9, duckdb {duckdb.__version__}"
+ENGINE = f"fragments 10, duckdb {duckdb.__version__}"
 POSTGRES = {"integer_division": "true", "ieee_floating_point_ops": "false", "default_null_order": "'postgres'"}
 # The default zone must not depend on where the node runs. Only `connect` changes the settings that stay unlocked.
 LOCK = f"SET GLOBAL TimeZone = 'UTC'; SET allowed_configs = {['TimeZone', *POSTGRES]}; SET lock_configuration = true"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from itertools import compress
 from typing import Any, NamedTuple
 
 import duckdb
@@ -33,6 +34,7 @@ from workers.engines.sql.parse.syntax_tree import (
 from workers.engines.sql.rewrite.signatures import common_type
 from workers.engines.sql.rewrite.sql_type import (
     BOOLEAN,
+    INET,
     JSON,
     JSONB,
     TEXT,
@@ -44,17 +46,20 @@ from workers.engines.sql.rewrite.sql_type import (
     parse_type,
 )
 from workers.engines.sql.schema.table import INTEGERS
-from workers.engines.sql.values.result_types import declared_type_from_metadata, empty_table, enum_labels
+from workers.engines.sql.values.result_types import IS_VARCHAR, declared_type_from_metadata, empty_table, enum_labels
 from workers.engines.sql.values.scalars import number_type
+from workers.engines.sql.values.types import VARCHAR
 
 BOUND = "bound"
 IS_STORED = "stored"  # the field that marks a column of a table
 RELATION = "relation"  # the field for Relation.number, in an item of FROM and in the names that refer to it
 STAR_COLUMNS = "star columns"  # the field for references to the columns that a star stands for
+TYPE_TITLE = "type title"  # the field for PostgreSQL's name of a type that the binder takes for text
 UNNAMED = "?column?"
 ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
 PICKING = ("lag", "lead", "first_value", "last_value", "nth_value", "nullif")  # they give their first argument
 ORDERED_SETS = {"mode": 0, "quantile_disc": 1}  # with so many arguments, they give one of the values of WITHIN GROUP
+ADDRESS_ARRAY_CALLS = {"unnest": (INET.array, INET), "array_agg": (INET, INET.array)}  # duckdb would give texts
 PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
 STAR_OPTIONS = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list", "columns", "expr")
 Columns = tuple[tuple[str, SqlType], ...]  # names and types; empty if they cannot be found
@@ -72,6 +77,7 @@ class Relation(NamedTuple):
     number: int = 0  # it exceeds those of the relations that this one can see; 0 for what is not in FROM
     is_hidden: bool = False  # it precedes a subquery without LATERAL, so only duckdb lets that use it
     spelling: str = ""  # `alias` with its capitals
+    varchars: frozenset[str] = frozenset()  # the folded names of its columns of that type
 
 
 class Scope(NamedTuple):
@@ -94,6 +100,10 @@ def as_table_columns(columns: Columns, aliases: Sequence[str]) -> Columns:
 
 def cast_to(value: Node, kind: SqlType) -> Node:
     return fill_template(f"CAST(x AS {kind.in_duckdb})", x=value) | {BOUND: kind}
+
+
+def is_varchar(value: Node) -> bool:
+    return value.get(TYPE_TITLE) == VARCHAR.title
 
 
 def alternatives(node: Node) -> list[Node]:
@@ -210,10 +220,21 @@ class Binder:
             for one, (_, kind) in zip(schema, held, strict=False)
         )
 
+    def varchar_columns(self, source: Node, is_table: bool) -> frozenset[str]:
+        """Takes a bound item of FROM."""
+        if is_table:
+            fields = self.tables.get(fold_case(source["table_name"]), ())
+            marks = [IS_VARCHAR in (field.metadata or ()) for field in fields]
+        else:
+            items = source.get("subquery", {}).get("node", {}).get("select_list", ())
+            marks = [is_varchar(item) for item in items if len(items) == len(source[BOUND])]
+        return frozenset(fold_case(name) for name, _ in compress(source[BOUND], marks))
+
     def function_columns(self, source: Node) -> Columns:
         kinds = {*map(self.type_of, child_expressions(call := source["function"]))}
         found = self._ask(select_all(source | {"function": self._on_stand_ins(call)}))
-        return tuple((name, JSONB if kind == JSON and JSONB.array in kinds else kind) for name, kind in found)
+        declared = {JSON: JSONB} if JSONB.array in kinds else {TEXT: INET} if kinds == {INET.array} else {}
+        return tuple((name, declared.get(kind, kind)) for name, kind in found)
 
     def selected_columns(self, items: list[Node], relations: Sequence[Relation]) -> Columns:
         found = list[tuple[str, SqlType]]()
@@ -245,6 +266,8 @@ class Binder:
                 if fold_case(column) == name:
                     node[BOUND], node[IS_STORED] = kind, relation.is_table
                     node[RELATION] = relation.number
+                    if name in relation.varchars:
+                        node[TYPE_TITLE] = VARCHAR.title
                     return None
         row = next((one for one in scope.relations if not owner and one.alias == name), None)
         fields = [_stand_in(kind or TEXT, column) for column, kind in row.columns] if row else []
@@ -300,6 +323,10 @@ class Binder:
             return self.common_type(map(self.type_of, values)).or_text
         if (picked := picked_value(node)) and (kind := self.type_of(picked)) != kind.in_duckdb:
             return kind
+        if node.get("function_name") in ADDRESS_ARRAY_CALLS and node["arguments"]:
+            operand, result = ADDRESS_ARRAY_CALLS[node["function_name"]]
+            if self.type_of(node["arguments"][0]["expression"]) == operand:
+                return result
         node = _over_all_rows(node)
         kinds = {self.type_of(one) for one in child_expressions(node) if one["class"] not in ("LAMBDA", "STAR")}
         kind = UNRESOLVED if UNRESOLVED in kinds else self._ask_type(self._on_stand_ins(node))

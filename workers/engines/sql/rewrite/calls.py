@@ -12,6 +12,7 @@ from workers.engines.sql.parse.syntax_tree import (
     arguments_of,
     cast_node,
     column_ref_node,
+    convert_constant,
     fill_template,
     find_expressions,
     function_call_node,
@@ -21,9 +22,9 @@ from workers.engines.sql.parse.syntax_tree import (
     replace_node,
     string_node,
 )
-from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to
+from workers.engines.sql.rewrite.binder import BOUND, TYPE_TITLE, Binder, cast_to
 from workers.engines.sql.rewrite.bound_call import Call, JsonPath, expand
-from workers.engines.sql.rewrite.functions import text_operation_node
+from workers.engines.sql.rewrite.functions import TEXT_OPERATIONS, text_operation_node
 from workers.engines.sql.rewrite.json_semantics import json_operation_node, to_json
 from workers.engines.sql.rewrite.literals import read_string
 from workers.engines.sql.rewrite.numeric_semantics import (
@@ -36,7 +37,7 @@ from workers.engines.sql.rewrite.numeric_semantics import (
     plain_numeric_cast,
     wide_common_type,
 )
-from workers.engines.sql.rewrite.rules import RULES, TYPE_TITLE, search_by_pattern
+from workers.engines.sql.rewrite.rules import RULES, search_by_pattern
 from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Resolved, Signature, families_of, resolve
 from workers.engines.sql.rewrite.sql_type import (
     BOOLEAN,
@@ -54,15 +55,17 @@ from workers.engines.sql.rewrite.sql_type import (
     decimal_type,
     enum_type,
 )
-from workers.engines.sql.schema.column_types import json_value
+from workers.engines.sql.rewrite.time_texts import round_fraction
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 from workers.engines.sql.values.types import VARCHAR
 
 CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
 TRIMMED = "trimmed"  # the field that marks a cast to char(n), whose value lacks trailing spaces as a column's does
+CLOCK_TYPES = (Family.TIME, Family.TIMESTAMP, Family.TIMESTAMPTZ)
 POWERS = ("^", "pow", "power")
-IGNORES_DIMENSIONS = ("&&", "@>", "<@", "array_to_string")  # these see only the elements of an array of arrays
-SEES_PADDING = re.compile(r"!?~~.*|regexp_like|similar_to|octet_length|concat.*|format|to_jsonb?|jsonb?_build_.*")
+IGNORES_DIMENSIONS = ("&&", "@>", "<@", "array_to_string", "unnest")  # they see only the innermost elements
+MATCHES = re.compile(r"!?~~.*|regexp_like|similar_to")
+SEES_PADDING = re.compile(rf"{MATCHES.pattern}|octet_length|concat.*|format|to_jsonb?|jsonb?_build_.*")
 
 
 def _cast_with_modifiers(text: Node, name: str, modifiers: list[str]) -> Node:
@@ -76,14 +79,14 @@ def _cast_with_modifiers(text: Node, name: str, modifiers: list[str]) -> Node:
 
 
 def _check_json(text: str) -> None:
-    """duckdb would accept NaN and trailing commas."""
-    json_value(text)
+    TEXT_OPERATIONS["json"](text)
 
 
 class CallRewriter:
     """Rewrites the expressions of one statement whose operands are bound. Methods raise SqlError."""
 
     rules = RULES
+    regex_operation = "posix regex"  # of TEXT_OPERATIONS
 
     def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], now: Node) -> None:
         self.now = now
@@ -108,7 +111,10 @@ class CallRewriter:
         if is_string_constant(node):
             if kind.element.family is Family.TIMESTAMPTZ and "query_location" in node:
                 self.zoned_locations.add(node["query_location"])
-            replace_node(node, read_string(node, kind))
+            replace_node(node, read_string(self._round_fraction(node) if kind.family in CLOCK_TYPES else node, kind))
+
+    def _round_fraction(self, constant: Node) -> Node:
+        return convert_constant(constant, round_fraction)
 
     def read_literals(self, values: Sequence[Node]) -> SqlType:
         """Gives strings the type of the values beside them, and returns it."""
@@ -228,7 +234,7 @@ class CallRewriter:
             return value
         return fill_template("rtrim(x, ' ')", x=dict(value)) | {BOUND: TEXT}
 
-    def _flatten(self, array: Node) -> None:
+    def flatten(self, array: Node) -> None:
         while (kind := self._type_of(array)).dimensions > 1:
             replace_node(array, function_call_node("flatten", dict(array)) | {BOUND: kind.element})
 
@@ -244,8 +250,9 @@ class CallRewriter:
             return power
         if name == "row" or SEES_PADDING.fullmatch(name):
             self.restore_spaces(arguments, pads=name != "row")
-        for array in arguments if name in IGNORES_DIMENSIONS else ():
-            self._flatten(array)
+            self._pad([] if name == "row" else arguments[:1] if MATCHES.fullmatch(name) else arguments)
+        for array in arguments if name in IGNORES_DIMENSIONS and (name != "unnest" or len(arguments) == 1) else ():
+            self.flatten(array)
         kinds, found = tuple(map(self._type_of, arguments)), None
         known = next((kind for kind in kinds if kind != UNTYPED), UNTYPED)
         # Beside an operator, a string is first tried as the other operand's type. Clients subtract intervals, though.
@@ -260,7 +267,7 @@ class CallRewriter:
             if family in ("text", "printed") and not SEES_PADDING.fullmatch(name):
                 replace_node(one, dict(self._without_padding(one)))
             if family in PATTERNS:
-                replace_node(one, text_operation_node(family, dict(one), *flags * (family == "regex")))
+                replace_node(one, self._translate(dict(one), family, flags))
             elif family not in ("any", "same", "flags"):
                 replace_node(one, self.convert(dict(one), family, known))
         if "same" in families and INET in kinds:
@@ -268,6 +275,17 @@ class CallRewriter:
         if "same" in families:
             return node | {BOUND: self.unify(arguments).or_text}
         return self._implement(signature, node, arguments)
+
+    def _translate(self, pattern: Node, family: str, flags: list[Node]) -> Node:
+        if family == "regex":
+            return text_operation_node(self.regex_operation, pattern, *flags)
+        return text_operation_node(family, pattern)
+
+    def _pad(self, values: Sequence[Node]) -> None:
+        """Gives values of char(n) the spaces that a column lacks."""
+        for value, kind in zip(values, [*map(self._type_of, values)], strict=True):
+            if kind.is_padded and kind.modifiers and not (kind.dimensions or kind.constants):
+                replace_node(value, fill_template(f"rpad(x, {kind.modifiers}, ' ')", x=value) | {BOUND: BPCHAR})
 
     def restore_spaces(self, values: Sequence[Node], pads: bool) -> None:
         """Pads the casts to char(n) among some values. In an array or a row, which compare by bytes, a constant only

@@ -17,10 +17,12 @@ from workers.engines.sql.rewrite import rules
 from workers.engines.sql.rewrite.binder import BOUND, Binder
 from workers.engines.sql.rewrite.bound_call import Call, expand
 from workers.engines.sql.rewrite.calls import TRIMMED, CallRewriter
+from workers.engines.sql.rewrite.json_members import member_of_container
 from workers.engines.sql.rewrite.numeric_semantics import AS_FLOAT, exact_constant, rounded_call
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter
 from workers.engines.sql.rewrite.signatures import ALL_SIGNATURES, Resolved, Signature, parse_signatures, resolve_among
 from workers.engines.sql.rewrite.sql_type import BPCHAR, Family, SqlType
+from workers.engines.sql.rewrite.time_texts import RESPELLED
 from workers.engines.sql.schema.table import FORMER_RULES, Column, Table
 from workers.engines.sql.values.assignment import round_plain_numerics
 from workers.engines.sql.values.storing import Texts, assigned_texts, column_values_as_text
@@ -36,6 +38,8 @@ to_timestamp(text, fields) timestamptz = strptime(x, y)
 to_date(text, fields) date = strptime(x, y)
 json_strip_nulls(json) jsonb = @json strip_nulls
 json_object(any, any)
+::json(text)
+[](array, int) = x[CASE WHEN y > 0 THEN y END]
 """)
 SIGNATURES = [next((own for own in FORMER_LINES if own[:2] == line[:2]), line) for line in ALL_SIGNATURES]
 
@@ -76,9 +80,12 @@ class FormerCallRewriter(CallRewriter):
         "age_today": lambda call: _age(rules.since_today(call)),
         "arithmetic": rounded_call,
         "extract": functools.partial(rules.extract_field, of_infinity="NULL"),
+        "member": member_of_container,
+        "time_text": lambda _: RESPELLED,
         "to_char": rules.format_time,
         "type_name": _type_name,
     }
+    regex_operation = "regex"
 
     def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], now: Node) -> None:
         super().__init__(binder, enums, now)
@@ -102,8 +109,14 @@ class FormerCallRewriter(CallRewriter):
     def _without_padding(self, value: Node) -> Node:
         return value
 
-    def _flatten(self, array: Node) -> None:
+    def flatten(self, array: Node) -> None:
         """The inner arrays count as elements."""
+
+    def _round_fraction(self, constant: Node) -> Node:
+        return constant
+
+    def _pad(self, values: Sequence[Node]) -> None:
+        """Functions see a column of char(n) without its spaces."""
 
     def restore_spaces(self, values: Sequence[Node], pads: bool) -> None:
         for cast in (value for value in values if TRIMMED in value):
@@ -143,6 +156,9 @@ class FormerRewriter(Rewriter):
             return call
         self.calls.restore_native_calls(arguments)
         return self.calls.rewrite_call(node, name, arguments)
+
+    def _varchars_beside_char(self, operands: list[Node]) -> list[Node]:
+        return []
 
     def _compare(self, sign: str, operands: list[Node]) -> bool:
         if {Family.BYTEA, Family.TEXT} <= {self._type_of(operand).family for operand in operands}:

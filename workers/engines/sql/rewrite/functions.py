@@ -25,7 +25,7 @@ from workers.engines.sql.parse.syntax_tree import (
 )
 from workers.engines.sql.rewrite import exact_digits, json_texts, json_values, patterns, wide_numerics
 from workers.engines.sql.rewrite.interval_fields import parse_with_fields
-from workers.engines.sql.rewrite.time_texts import respell_time
+from workers.engines.sql.rewrite.time_texts import respell_time, round_fraction
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import DIGITS_MAX
@@ -33,7 +33,7 @@ from workers.engines.sql.schema.times import divide_interval, parse_interval
 from workers.engines.sql.values.parameters import array_to_list, is_array_literal
 from workers.engines.sql.values.storing import column_values_as_text
 from workers.engines.sql.values.types import type_named
-from workers.engines.sql.values.zones import zone_in_expression, zone_of_timestamp
+from workers.engines.sql.values.zones import abbreviation, zone_in_expression, zone_of_timestamp
 
 MACROS = r"""CREATE MACRO btrim(x) AS trim(x, ' '), (x, characters) AS trim(x, characters);
 CREATE MACRO initcap(x) AS array_to_string(list_transform(regexp_extract_all(x, '[\pL\pN]+|[^\pL\pN]+'),
@@ -191,6 +191,12 @@ def _format(pattern: str, values: str) -> str:
     return re.sub("%.?", fill, pattern)
 
 
+def _checked_json(text: str) -> str:
+    """duckdb would accept NaN and trailing commas."""
+    json_value(text)
+    return text
+
+
 TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "array": lambda text: array_as_list(text) if is_array_literal(text) else text,
     "bool": lambda text: TRUTHS.get(text.strip().lower(), text.strip()),
@@ -207,11 +213,15 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "numeric from text": exact_digits.plain_from_text,
     "roundable": exact_digits.with_sticky_digit,
     "time": respell_time,
+    "rounded time": lambda text: respell_time(round_fraction(text)),
+    "abbreviation": abbreviation,
+    "json": _checked_json,
     "zone": zone_in_expression,
     "zone of timestamp": zone_of_timestamp,
     "jsonb": jsonb_text,
     "uuid": uuid_text,
     "regex": patterns.translate_regex,
+    "posix regex": patterns.translate_posix,
     "similar": patterns.translate_similar,
     "narrow": patterns.narrow,
     "replacement": partial(

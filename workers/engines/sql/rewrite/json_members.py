@@ -13,7 +13,7 @@ from decimal import Decimal
 from typing import Any
 
 from workers.engines.sql.parse.scanner import quote_literal
-from workers.engines.sql.parse.syntax_tree import Node, constant_text, function_call_node, string_node
+from workers.engines.sql.parse.syntax_tree import Node, constant_text, fill_template, function_call_node, string_node
 from workers.engines.sql.rewrite.binder import IS_STORED, cast_to
 from workers.engines.sql.rewrite.bound_call import Call, JsonPath, expand
 from workers.engines.sql.rewrite.json_semantics import json_operation_node, to_json
@@ -40,6 +40,8 @@ AS_TEXT = rf"""CASE WHEN NOT regexp_matches(coalesce(json_extract_string(x, y), 
     WHEN json_type(json_extract(x, y)) = 'DOUBLE' THEN number ELSE {EXACT} END"""
 AS_JSONB = f"""CASE WHEN json_type(json_extract(x, y)) IN ('VARCHAR', 'NULL') THEN json_extract(x, y)::VARCHAR
     ELSE {AS_TEXT} END"""
+SCALAR_AS_ELEMENT = r"""CASE WHEN y IN (0, -1) AND NOT regexp_matches(x::VARCHAR, '^[[{]')
+    THEN json_operation('sign', [x::VARCHAR, '[]']) END"""  # jsonb holds a scalar as an array of one element
 # The result of -> may lack its spaces. It gets them when it is cast to text or sent to a client.
 AS_COMPACT_JSONB = rf"""CASE WHEN NOT regexp_matches(coalesce(json_extract(x, y)::VARCHAR, ''), '(^|[[:,])-?\d+[.e]')
     THEN json_extract(x, y)::VARCHAR WHEN json_type(json_extract(x, y)) = 'DOUBLE' THEN number ELSE {EXACT} END"""
@@ -47,6 +49,35 @@ AS_COMPACT_JSONB = rf"""CASE WHEN NOT regexp_matches(coalesce(json_extract(x, y)
 
 def member(call: Call) -> Node | str:
     """-> and ->>."""
+    step, key = call.arguments[1], call.text(1) or ""
+    is_position = call.kinds[1].family is Family.INTEGER
+    if call.kinds[0] == JSON and not key.startswith(("$.", "$[")):
+        return _member_as_written(call, key if PLAIN_KEY.fullmatch(key) else "", is_position)
+    extracted = member_of_container(call)
+    digits = (key or step.get("literal", {}).get("text", "")) if is_position else ""
+    if call.kinds[0] != JSONB or not is_position or (digits.isdecimal() and int(digits)):
+        return extracted
+    assert not isinstance(extracted, str)
+    sign, kind = ("#>>", TEXT) if _gives_text(call) else ("#>", JSONB)
+    scalar = expand(SCALAR_AS_ELEMENT.replace("sign", sign), call.arguments)
+    either = fill_template("coalesce(x::VARCHAR, y)", x=extracted, y=scalar)
+    return cast_to(either, kind) | {field: extracted[field] for field in extracted.keys() & {EXTRACTION}}
+
+
+def _member_as_written(call: Call, plain_key: str, is_position: bool) -> Node:
+    """A member of json keeps its spelling, and the last of repeated keys counts."""
+    template = f"json_text_operation('{call.name}', [x::VARCHAR, to_json(y)::VARCHAR])"
+    if plain_key or is_position:
+        usual = "json_extract_string(x, y)" if _gives_text(call) else "json_extract(x, y)::VARCHAR"
+        doubts = [rf"regexp_matches({usual}, '^([[{{]|-?\d+[.e])')"]
+        doubts += [] if _gives_text(call) else [r"contains(x::VARCHAR, '\')"]
+        doubts += [] if is_position else [f"""regexp_matches(x::VARCHAR, '(?s)"{plain_key}".*"{plain_key}"')"""]
+        template = f"CASE WHEN {' OR '.join(doubts)} THEN {template} ELSE {usual} END"
+    return cast_to(expand(template, call.arguments), TEXT if _gives_text(call) else JSON)
+
+
+def member_of_container(call: Call) -> Node | str:
+    """-> and ->>, which are exact only for the objects and arrays of jsonb."""
     (document, step), key = call.arguments, call.text(1) or ""
     is_position = call.kinds[1].family is Family.INTEGER
     if not is_position and not PLAIN_KEY.fullmatch(key):

@@ -65,6 +65,12 @@ def _at_path(text: str, path: str) -> str | None:
     return part
 
 
+def _at_step(text: str, step: str) -> str | None:
+    """The step is a key or a position, in JSON."""
+    is_position = not step.startswith('"')
+    return _at_path(text, json.dumps([str(json.loads(step))])) if text.lstrip()[0] == "{["[is_position] else None
+
+
 def _without_nulls(text: str) -> str:
     """It drops the spaces and needless escapes of a valid text, but keeps the digits of numbers."""
     if text.startswith("["):
@@ -77,6 +83,8 @@ def _without_nulls(text: str) -> str:
 
 
 OPERATIONS: dict[str, Callable[..., str | None]] = {
+    "->": _at_step,
+    "->>": lambda text, step: _as_text(_at_step(text, step)),
     "#>": _at_path,
     "#>>": lambda text, path: _as_text(_at_path(text, path)),
     "strip_nulls": lambda text: _without_nulls(_checked(text)),

@@ -122,6 +122,14 @@ def _without_nulls(value: Any) -> Any:
     return [*map(_without_nulls, value)] if isinstance(value, list) else value
 
 
+def _without_trailing_zeros(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _without_trailing_zeros(member) for key, member in value.items()}
+    if isinstance(value, Decimal) and "." in (digits := f"{value:f}"):
+        return Decimal(digits.rstrip("0"))
+    return [*map(_without_trailing_zeros, value)] if isinstance(value, list) else value
+
+
 def _sort_key(value: Any) -> str:
     """Returns a prefix-free string that sorts as the value does in jsonb."""
     match value:
@@ -144,6 +152,7 @@ def _sort_key(value: Any) -> str:
 OPERATIONS: dict[str, Callable[..., str | None]] = {
     "jsonb": _as_json,
     "sort key": lambda value: "0" if value == [] else _sort_key(value),  # PostgreSQL sorts an empty array first
+    "group key": lambda value: _as_json(_without_trailing_zeros(value)),
     "#>": lambda value, path: _as_json(_get_path(value, path)),
     "#>>": lambda value, path: _as_text(_get_path(value, path)),
     "#-": lambda value, path: _jsonb_set(value, path, ABSENT, False),

@@ -10,10 +10,12 @@ from __future__ import annotations
 import itertools
 import re
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import pyarrow as pa
 import pyarrow.compute as pc
+
+from workers.engines.sql.errors import SqlError
 
 PART = re.compile(r"\\.|\[\^?\]?(?:\\.|\[:\w+:\]|[^\]])*\]?|.", re.DOTALL)
 CLASSES = {r"\w": r"\pL\p{Nd}_", "[:alpha:]": r"\pL", "[:alnum:]": r"\pL\p{Nd}"}
@@ -35,6 +37,43 @@ def translate_regex(pattern: str, flags: str = "", signs: Mapping[str, str] = ES
 
     mode = "(?m)" if {"n", "m"} & {*flags} else "" if "p" in flags else "(?s)"
     return pattern if "l" in flags else mode + "".join(map(translate, PART.findall(pattern)))
+
+
+def translate_posix(pattern: str, flags: str = "") -> str:
+    """Also prefers the longer of two alternatives, as PostgreSQL does. RE2 takes the first. Raises SqlError."""
+    parts = [] if "l" in flags else PART.findall(pattern)
+    if escape := next((part for part in parts if part in (r"\b", r"\B")), None):
+        raise SqlError("0A000", rf"{escape} is no word boundary in PostgreSQL's patterns: write (^|\W) or (\W|$)")
+    is_greedy = not any(first in "*+?}" and second == "?" for first, second in itertools.pairwise(parts))
+    return translate_regex("".join(_longest_first(iter(parts))) if "|" in parts and is_greedy else pattern, flags)
+
+
+def _longest_first(parts: Iterator[str]) -> list[str]:
+    """Reorders the alternatives up to the end of a group. Those with groups keep their places, and so their numbers."""
+    branches, closing = [list[str]()], list[str]()
+    for part in parts:
+        if part == ")":
+            closing = [part]
+            break
+        if part == "|":
+            branches.append([])
+        else:
+            branches[-1] += [part, *_longest_first(parts)] if part == "(" else [part]
+    options = branches[0][: branches[0].index(":") + 1] if branches[0][:2] == ["?", ":"] else []
+    del branches[0][: len(options)]
+    if not any("(" in branch or branch[:1] == ["?"] for branch in branches):
+        _sort_branches(branches)
+    return options + [part for branch in branches for part in ("|", *branch)][1:] + closing
+
+
+def _sort_branches(branches: list[list[str]]) -> None:
+    """By their lengths if those are fixed. Otherwise a branch goes before those that it continues."""
+    if not any(part in "*+?{" for branch in branches for part in branch):
+        branches.sort(key=lambda branch: sum(part not in "^$" for part in branch), reverse=True)
+        return
+    known = {*map(tuple, branches)}
+    lengths = {*map(len, known)}
+    branches.sort(key=lambda branch: sum(tuple(branch[:n]) in known for n in lengths if n < len(branch)), reverse=True)
 
 
 def translate_similar(pattern: str) -> str:

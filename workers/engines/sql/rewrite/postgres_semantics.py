@@ -52,10 +52,12 @@ from workers.engines.sql.rewrite.binder import (
     cast_to,
     field_of,
     is_array_of_rows,
+    is_varchar,
 )
 from workers.engines.sql.rewrite.bound_call import expand
 from workers.engines.sql.rewrite.calls import CallRewriter
 from workers.engines.sql.rewrite.element_order import ElementOrder
+from workers.engines.sql.rewrite.equal_documents import merge_equal_documents
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.guards import IS_GUARD, LAST_OUTER, guard_arguments, guard_subqueries
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
@@ -200,6 +202,7 @@ class Rewriter:
         return self.bind_query(query, scope)
 
     def _bind_select(self, query: Node, scope: Scope) -> Columns:
+        written_keys = len(query["group_expressions"])
         if query["group_sets"]:
             self.calls.has_grouped_cast |= any(
                 map(is_plain_numeric_cast, (*query["group_expressions"], *query["select_list"]))
@@ -226,6 +229,8 @@ class Rewriter:
         if scope.relations:
             _refuse_outer_aggregates(query, relations, scope.relations)
         check_sort_names((name, (source, self._type_of(item))) for name, source, item in sources)
+        if not self._context.is_catalog:
+            merge_equal_documents(query, written_keys)
         is_inner = query is not self._root
         keys = {*map(fold_case, _bare_names([*_sort_keys(query), *query["group_expressions"]]))}
         outer = {fold_case(name) for one in scope.relations for name, _ in one.columns}
@@ -247,6 +252,8 @@ class Rewriter:
         if "BY_NAME" in query["setop_type"] or len({*map(len, parts)}) > 1:
             return ()
         kinds = [[kind for _, kind in same] for same in zip(*parts, strict=True)]
+        for same in kinds:
+            self._check_categories(same, "42804", "matched")
         common = [wide_common_type(same) or self._binder.common_type(same) for same in kinds]
         for part in query["children"]:
             items = part.get("select_list", ())
@@ -302,6 +309,8 @@ class Rewriter:
                     series = self.calls.rewrite_call(call, name, arguments_of(call))
                     if called_name(series) != name:
                         table_functions.unnest_series(source, series)
+                for array in arguments_of(call) if name == "unnest" and not _has_options(call) else ():
+                    self.calls.flatten(array)
                 if name == "repeat" and any(self._type_of(one).or_text == TEXT for one in arguments_of(call)[:1]):
                     raise SqlError("0A000", "repeat of a text in FROM is not supported", "call it in a select list")
                 if rows := table_functions.as_subquery(source, self._binder):
@@ -322,7 +331,8 @@ class Rewriter:
         source[BOUND] = columns
         source[RELATION] = 1 + max((one.number for one in scope.relations), default=0)
         alias = source["alias"] or source.get("table_name", name)
-        return [Relation(fold_case(alias), columns, is_table=is_table, number=source[RELATION], spelling=alias)]
+        relation = Relation(fold_case(alias), columns, is_table=is_table, number=source[RELATION], spelling=alias)
+        return [relation._replace(varchars=self._binder.varchar_columns(source, is_table))]
 
     def _bind_join(self, join: Node, outer: Scope, earlier: Sequence[Relation]) -> list[Relation]:
         kind = join["join_type"]
@@ -469,13 +479,13 @@ class Rewriter:
 
     def _compare(self, sign: str, operands: list[Node]) -> bool:
         """Returns whether the operands were replaced, as by sort keys. An index can still serve equal enums."""
-        found = sorted({CATEGORIES.get(kind.family, "") for kind in {*map(self._type_of, operands)}} - {""})
-        if len(found) > 1 and not self._context.mixes_types:
-            raise SqlError("42883", f"a {found[0]} cannot be compared with a {found[1]}", "add a cast")
+        self._check_categories([*map(self._type_of, operands)], "42883", "compared")
         kind = self.calls.read_literals(operands)
         self.calls.allow_places_in_comparison(operands)
         with_spaces = (BPCHAR, UNTYPED) if kind == BPCHAR else (BPCHAR,)
-        untrimmed = [one for one in operands if self._type_of(one) in with_spaces]
+        untrimmed = [one for one in operands if self._type_of(one) in with_spaces] + self._varchars_beside_char(
+            operands
+        )
         for one in untrimmed:
             replace_node(one, fill_template("rtrim(x, ' ')", x=one) | {BOUND: TEXT})
         if kind == REAL and sign.endswith("_IN"):  # several constants become an array of reals
@@ -486,6 +496,21 @@ class Rewriter:
         for one in operands if needs_keys else ():
             replace_node(one, sort_key(one, kind))
         return needs_keys or bool(untrimmed) or self.calls.widen_beside_reals(operands)
+
+    def _varchars_beside_char(self, operands: list[Node]) -> list[Node]:
+        """Unlike a text, a varchar becomes a char(n) when it is compared with one."""
+        kinds = [*map(self._type_of, operands)]
+        has_char = any(kind.is_padded and not kind.dimensions for kind in kinds)
+        return [
+            value
+            for value, kind in zip(operands, kinds, strict=True)
+            if has_char and kind == TEXT and is_varchar(value)
+        ]
+
+    def _check_categories(self, kinds: Sequence[SqlType], code: str, verb: str) -> None:
+        names = sorted({CATEGORIES.get(kind.family, "") for kind in kinds} - {""})
+        if len(names) > 1 and not self._context.mixes_types:
+            raise SqlError(code, f"a {names[0]} cannot be {verb} with a {names[1]}", "add a cast")
 
     def _bind_quantified(self, node: Node, scope: Scope) -> None:
         """IN, ANY and ALL. The parser turns an array into a query, which would take NULL for an empty array."""
@@ -514,6 +539,10 @@ class Rewriter:
                 is_replaced = True
         if is_replaced:
             node["subquery"]["node"] = build_select(others, subquery_node(query, names))
+
+
+def _has_options(call: Node) -> bool:
+    return any(argument["name"] for argument in call["arguments"])
 
 
 def _refuse_outer_aggregates(query: Node, own: Sequence[Relation], outer: Sequence[Relation]) -> None:

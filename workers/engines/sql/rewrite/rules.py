@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.placeholders import Placeholder
@@ -23,7 +23,7 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
 )
 from workers.engines.sql.rewrite import json_members, numeric_semantics, patterns, zoned_arithmetic
-from workers.engines.sql.rewrite.binder import BOUND, cast_to, field_of
+from workers.engines.sql.rewrite.binder import BOUND, TYPE_TITLE, cast_to, field_of
 from workers.engines.sql.rewrite.bound_call import ARGUMENT_NAMES, Call, expand
 from workers.engines.sql.rewrite.functions import (
     NAMED_FIELDS,
@@ -33,12 +33,11 @@ from workers.engines.sql.rewrite.functions import (
     to_number_template,
 )
 from workers.engines.sql.rewrite.json_semantics import ISO_TIME, JsonBuilder, json_operation_node, to_json
-from workers.engines.sql.rewrite.sql_type import DOUBLE, JSON, JSONB, REAL, TEXT, UNTYPED, Family
-from workers.engines.sql.rewrite.time_texts import RESPELLED
+from workers.engines.sql.rewrite.sql_type import DOUBLE, INET, JSON, JSONB, REAL, TEXT, UNTYPED, Family
+from workers.engines.sql.rewrite.time_texts import RESPELLED, ROUNDED
 from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
 
-TYPE_TITLE = "type title"  # the field for PostgreSQL's name of a type that the binder takes for text
 LIKE = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
 ROW_TEXT = "CASE WHEN x IS NOT NULL THEN '(' || array_to_string([field_text(one) FOR one IN y], ',') || ')' END"
 FRACTIONS = dict.fromkeys(("s", "sec", "secs", "second", "seconds"), "0.000001")  # of a microsecond
@@ -49,6 +48,7 @@ PERIODS = dict.fromkeys(("dec", "decs", "decade", "decades"), (10, 0))
 PERIODS |= dict.fromkeys(("c", "cent", "century", "centuries"), (100, 1))
 PERIODS |= dict.fromkeys(("mil", "mils", "millennium", "millenniums", "millennia", "millenium"), (1000, 1))
 CLOCK_FIELD = re.compile("HH|MI|OF|TZ", re.IGNORECASE)  # the fields of to_char that a zone can change for a date
+ZONE_ABBREVIATION = "text_operation('abbreviation', [strftime(x, '%Z'), (epoch_ms(x) // 1000)::VARCHAR])"
 INFINITE_AGE = "SQLSTATE 22008: age of an infinite time is not supported"
 EARLY_YEAR = "SQLSTATE 0A000: to_char of a year before Christ is not supported: use extract"
 INFINITE_FIELD = "SQLSTATE 0A000: extract from an infinite time is not supported: use date_part"
@@ -221,15 +221,16 @@ def _split(call: Call) -> Node:
 # ---- times ----
 
 
-def _time_text(_: Call) -> str:
-    return RESPELLED
+def _time_text(call: Call) -> str:
+    return RESPELLED if call.name == "::date" else ROUNDED
 
 
 def _parsed_time(call: Call) -> str:
-    """A year of two digits lies between 1970 and 2069. duckdb begins with 1969."""
-    if "%y" not in (call.text(1) or "%y"):
+    """A year of two digits lies between 1970 and 2069, and a missing one is 1 BC. duckdb has 1969 and 1900."""
+    if "%Y" in (call.text(1) or ""):
         return "strptime(x, y)"
-    centuries = "(contains(y, '%y') AND year(strptime(x, y)) = 1969)::INTEGER"
+    centuries = """CASE WHEN NOT regexp_matches(y, '%[yYG]') THEN -19
+        ELSE (contains(y, '%y') AND year(strptime(x, y)) = 1969)::INTEGER END"""
     return f"strptime(x, y) + to_years(100 * {centuries})"
 
 
@@ -290,10 +291,11 @@ def _to_char(call: Call) -> Node:
     if "yy" in (call.text(1) or "yy").lower():
         checked = expand(f"CASE WHEN era(x) = 0 THEN error('{EARLY_YEAR}') ELSE x END", call.arguments[:1])
         call = call._replace(arguments=[checked, call.arguments[1]])
-    return format_time(call)
+    zone = "''" if call.kinds[0].family is Family.TIMESTAMP else ZONE_ABBREVIATION
+    return format_time(call, NAMED_FIELDS | {"TZ": zone})
 
 
-def format_time(call: Call) -> Node:
+def format_time(call: Call, named_fields: Mapping[str, str] = NAMED_FIELDS) -> Node:
     """Each field that strftime lacks is a part of its own. A date stands for its start in the session's zone."""
     if call.kinds[0].family is Family.DATE and CLOCK_FIELD.search(call.text(1) or "HH"):
         call = call._replace(arguments=[expand("x::TIMESTAMPTZ", call.arguments[:1]), call.arguments[1]])
@@ -303,9 +305,9 @@ def format_time(call: Call) -> Node:
             "CASE WHEN isfinite(x) AND y <> '' THEN strftime(x, y) END", [time, text_operation_node("fields", fields)]
         )
     parts = list[str]()
-    for is_named, run in itertools.groupby(TIME_PART.findall(pattern), NAMED_FIELDS.__contains__):
+    for is_named, run in itertools.groupby(TIME_PART.findall(pattern), named_fields.__contains__):
         if is_named:
-            parts += [NAMED_FIELDS[field] for field in run]
+            parts += [named_fields[field] for field in run]
         else:
             parts.append(f"strftime(x, {quote_literal(TEXT_OPERATIONS['fields'](''.join(run)))})")
     return expand(f"CASE WHEN isfinite(x) THEN concat({', '.join(parts)}) END", call.arguments[:1])
@@ -329,6 +331,11 @@ def _array_text(call: Call) -> Node | str:
 def _cardinality(call: Call) -> str:
     _require_one_dimension(call)
     return "len(x)"
+
+
+def _element(call: Call) -> Node:
+    element = expand("x[CASE WHEN y > 0 THEN y END]", call.arguments)
+    return element | {BOUND: INET} if call.kinds[0] == INET.array else element
 
 
 def _array_length(call: Call) -> Node | str:
@@ -371,6 +378,7 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "contains": json_members.contains,
     "date_trunc": _date_trunc,
     "default": _window_default,
+    "element": _element,
     "extract": extract_field,
     "first_match": _first_match,
     "format": _format,

@@ -29,6 +29,7 @@ SIGNATURES = r"""
     ELSE x::VARCHAR END
 ::text(int|numeric|bool|time|uuid|text)
 ::jsonb(text|json) = @python jsonb
+::json(text) = CASE WHEN regexp_matches(x, ',\s*[]}]|nan|inf', 'i') THEN text_operation('json', [x]) ELSE x END
 ::int(text) = CASE WHEN NOT regexp_full_match(x, '\s*[+-]?\d+\s*')
     THEN error('SQLSTATE 22P02: invalid input syntax for type integer: "' || left(x, 64) || '"') ELSE x END
 ::int ::float(int|numeric|float)
@@ -200,7 +201,7 @@ family(inet) int4 = 4 + 2 * contains(x, ':')::INTEGER
 <<(inet, inet) bool = starts_with(inet_network(x)[:-2], inet_network(y))
 >>(inet, inet) bool = starts_with(inet_network(y)[:-2], inet_network(x))
 
-[](array, int) = x[CASE WHEN y > 0 THEN y END]
+[](array, int) = @element
 cardinality(array) int4 = @cardinality
 array_length(array, int) int4 = @array_length
 array_position(array, element) int4

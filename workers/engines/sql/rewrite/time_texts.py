@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
+from datetime import datetime, timedelta
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.values.zones import ABBREVIATIONS, zone_in_expression
@@ -17,6 +19,25 @@ SPACED_OFFSET = re.compile(r"(:\d\d(?:\.\d+)?) ([+-]\d\d(?::?\d\d)?)$")
 # The expression that respells a text x. Usual texts do not reach Python.
 RESPELLED = f"""CASE WHEN regexp_matches(x, '{MISREAD.pattern}|{MISREAD_ZONE.pattern}|BC', 'i')
     THEN text_operation('time', [x]) ELSE x END"""
+
+# duckdb drops the digits below a microsecond.
+LONG_FRACTION = re.compile(r"(?:(\d{4})[-/](\d\d?)[-/](\d\d?)[ T])?(\d\d?):(\d\d):(\d\d)(\.\d{7,})", re.ASCII)
+ROUNDED = f"""CASE WHEN regexp_matches(x, '{MISREAD.pattern}|{MISREAD_ZONE.pattern}|BC|\\.\\d{{7}}', 'i')
+    THEN text_operation('rounded time', [x]) ELSE x END"""
+
+
+def round_fraction(text: str) -> str:
+    """Rounds the seconds of a time or a timestamp to microseconds."""
+
+    def rounded(time: re.Match[str]) -> str:
+        *day, hour, minute, second = (int(part or 1) for part in time.groups()[:6])
+        with suppress(ValueError, OverflowError):  # duckdb reports an invalid time
+            start = datetime(day[0], day[1], day[2], hour, minute, second)
+            moment = start + timedelta(microseconds=round(float(time[7]) * 1_000_000))
+            return moment.isoformat(" ") if time[1] else str(moment.time()) if moment.day == 1 else "24:00:00"
+        return time[0]
+
+    return LONG_FRACTION.sub(rounded, text)
 
 
 def respell_time(text: str) -> str:

@@ -16,6 +16,7 @@ from workers.engines.sql.schema.column_types import CHAR, INET, JSON, JSONB
 from workers.engines.sql.schema.table import PRIMARY, Column, Table
 
 DECLARED, LABELS, IN_PRIMARY_KEY = b"declared", b"labels", b"in primary key"  # in the metadata of a table's field
+IS_VARCHAR = b"varchar"  # in the same place
 DEFINITION = b"definition"  # in the metadata of a table's schema, for the catalog
 VARCHARS = "CHARACTER VARYING[]"  # binary COPY must tell it from text[]
 UUIDS = pa.list_(pa.uuid())
@@ -41,6 +42,7 @@ def field_metadata(table: Table) -> dict[str, dict[bytes, str]]:
     key = primary_key_columns(table)
     for column in table.columns:
         notes = {DECLARED: declared_type(column), IN_PRIMARY_KEY: "yes" * (column.name in key)}
+        notes[IS_VARCHAR] = "yes" * (column.type == "VARCHAR" and bool(column.is_varchar or column.chars_max))
         notes[LABELS] = json.dumps(column.labels) if column.labels else ""
         if any(notes.values()):
             found[column.name] = {name: text for name, text in notes.items() if text}

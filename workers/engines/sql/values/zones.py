@@ -10,7 +10,9 @@ import bisect
 import functools
 import re
 from array import array
-from zoneinfo import available_timezones
+from contextlib import suppress
+from datetime import datetime
+from zoneinfo import ZoneInfo, available_timezones
 
 import duckdb
 
@@ -76,6 +78,13 @@ def zone_of_timestamp(name: str) -> str:
     if offset := ISO_OFFSET.fullmatch(name):
         name = f"{'+' if offset[1] == '-' else '-'}{offset[2]}:{offset[3] or '00'}"
     return zone_in_expression(name)
+
+
+def abbreviation(zone: str, unix_s: str) -> str:
+    """Such as CEST, for a zone that is named as in duckdb. It has no abbreviations, so they are the host's."""
+    with suppress(LookupError, ValueError, OverflowError):
+        return datetime.fromtimestamp(int(unix_s), ZoneInfo(zone)).tzname() or ""
+    raise SqlError("0A000", f'the abbreviation of the time zone "{zone[:64]}" is not known at that time: use OF')
 
 
 def _fetch_offsets(zone: str, instants: range) -> list[int]:
