@@ -285,7 +285,8 @@ class _Relation:
             yield from self._constraint_rows(index.name, index.purpose[0], index.columns, text, conindid=oid)
 
     def _recorded_index_rows(self, index: RecordedIndex) -> Iterator[Row]:
-        oid, texts = next(self._next_oids), [*(text for text, _ in index.parts), *index.included]
+        oid = self._oid + INDEX_OIDS + len(self._table.indexes) + self._table.recorded_indexes.index(index)
+        texts = [*(text for text, _ in index.parts), *index.included]
         computed = [text for text in texts if "ColumnRef" not in parse_expression_tree(text)]
         places = [
             0 if text in computed else _column_numbers(self._schema, [index_part_name(text)])[0] for text in texts
