@@ -20,6 +20,8 @@ ELEMENTS = "FROM jsonb_array_elements(doc)"
         ("array_agg(DISTINCT sold / days) FILTER (WHERE days > 0)", "{4}"),
         ("percentile_cont(0.5) WITHIN GROUP (ORDER BY sold / days) FILTER (WHERE days > 0)", "4"),
         (f"sum((SELECT count(*) {ELEMENTS})) FILTER (WHERE n = 1)", "2"),
+        ("array_agg(DISTINCT n + 1) FILTER (WHERE n IN (SELECT id FROM t))", "{2}"),
+        ("mode() WITHIN GROUP (ORDER BY n + 1) FILTER (WHERE n IN (SELECT id FROM t))", "2"),
         ("sum(sold / days) FILTER (WHERE days >= 0)", "22012"),
     ],
 )

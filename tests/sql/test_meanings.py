@@ -73,6 +73,7 @@ def first_row(text: str, rules: int = CURRENT_RULES, zone: str = "UTC") -> str:
             f"{2**64 - 1}|t|t|2|4",
         ),
         ("round(c::numeric, 1) FROM (SELECT '1.25'::text AS c) v GROUP BY c::numeric", "1.3"),
+        ("count(*) OVER (ORDER BY id::float8 * 2 RANGE 1 PRECEDING), pg_typeof(id::real * id::real) FROM t", "1|real"),
         ("0.0 ^ -1", "2201F"),
         ("10.0 ^ 2000000000", "22003"),
         ("0.5 ^ 100", "22003"),

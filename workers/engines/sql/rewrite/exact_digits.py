@@ -40,6 +40,11 @@ def power(base: str, exponent: str, scale: str) -> str:
     return _rounded(number, int(scale), "a power of numerics")
 
 
+def refuse_float(_: str) -> str:
+    """duckdb takes its own error() for volatile, so a product with it could not be the key of a join or a window."""
+    raise SqlError("22003", "value out of range: overflow or underflow")
+
+
 def plain_from_float(text: str) -> str:
     return _rounded(Decimal(text), NUMERIC_SCALE, "a float in a cast to numeric")
 

@@ -207,6 +207,7 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "interval": lambda text: INTERVAL_TEXT.format(*parse_interval(text)),
     "interval fields": lambda text, *numbers: INTERVAL_TEXT.format(*parse_with_fields(text, *map(int, numbers))),
     "divide": lambda text, by: INTERVAL_TEXT.format(*divide_interval(parse_interval(text), float(by))),
+    "float out of range": exact_digits.refuse_float,
     "quotient": exact_digits.quotient,
     "power": exact_digits.power,
     "numeric from float": exact_digits.plain_from_float,

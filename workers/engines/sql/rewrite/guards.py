@@ -51,7 +51,9 @@ def guard_arguments(query: Node) -> None:
     """Rewrites the aggregates of a bound statement that have FILTER."""
     for call in [node for node in walk_nodes(query) if node.get("filter") or node.get("filter_expr")]:
         condition = call.get("filter") or call["filter_expr"]
-        if has_volatile_call(condition):
+        # duckdb can neither copy the sort key of mode, nor match that of DISTINCT, if it has a subquery.
+        repeats_keys = call.get("order_bys", {}).get("orders") and (call.get("distinct") or called_name(call) == "mode")
+        if has_volatile_call(condition) or (repeats_keys and find_expressions(condition, "SUBQUERY")):
             continue
         for holder, field in (call, "arguments"), (call.get("order_bys", {}), "orders"), (call, "arg_orders"):
             if holder.get(field):

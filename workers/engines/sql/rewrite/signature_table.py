@@ -50,7 +50,7 @@ SIGNATURES = r"""
 + - * // % mod(int|numeric, int|numeric) = @arithmetic
 + -(float, float)
 * //(float, float) = CASE WHEN abs(native) IN (0, 'inf') AND abs(x) NOT IN (0, 'inf') AND abs(y) NOT IN (0, 'inf')
-    THEN error('SQLSTATE 22003: value out of range: overflow or underflow') ELSE native END
+    THEN text_operation('float out of range', [''])::FLOAT ELSE native END
 -(int4) = 0 - x
 - @ abs(float|int|numeric)
 & | gcd lcm(int, int)
