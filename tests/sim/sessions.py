@@ -61,10 +61,18 @@ class Sessions:
         if self.stopped and not any(client.busy for client in self.clients[1:]):
             self.clients[0].begin()
 
-    def check(self) -> None:
+    def _check_late_writes(self) -> None:
+        """Nothing is promised if a message was delayed for an eighth of the deadline meanwhile (docs/errors.md)."""
+        delays = [delay for streams in self.cluster.streams for delay in streams.delays]
+        delayed = [due for due, came in delays if came - due > self.shape.deadline_ms * 1000 / 8]
         for unknown_us, write in self.unknown:
-            if later := transactions.overtaking(write, unknown_us, self.histories["all"], self.final):
+            later = transactions.overtaking(write, unknown_us, self.histories["all"], self.final)
+            if later and not any(write.call_us <= due <= unknown_us for due in delayed):
                 raise Violation(f"late write: {write} got UNKNOWN at {unknown_us}, and landed after {later}")
+
+    def check(self) -> None:
+        if self.shape.checks_late_writes:
+            self._check_late_writes()
         verdict = transactions.judge(self.histories["all"], self.final, self.keys.lists)
         self.undecided += verdict.undecided
         if not verdict.ok and not verdict.undecided:
@@ -119,6 +127,7 @@ class Client:
         self.process: Any = None
         self.life = self.asked = self.wanted = 0
         self.program: Program | None = None
+        self.leaders_when_asked = set[tuple[int, int]]()
         shape = sessions.shape
         shares = Shares(shape.scripts, shape.renewals, shape.moves, shape.pipelines, shape.jobs, shape.watches)
         self.programs = Programs(
@@ -182,6 +191,7 @@ class Client:
     def _ask(self, commands: list[Words]) -> None:
         self.asked += 1
         self.wanted = len(commands)
+        self.leaders_when_asked = self._leaders() if self.sessions.shape.checks_late_writes else set()
         self.world.after(self.world.between(100, 500), self._arrive, self.asked, commands)
         self.world.after(PATIENCE_US, self._time_out, self.asked)
         bound_us = self.sessions.shape.wait_us_max
@@ -225,7 +235,19 @@ class Client:
             history = self.sessions.histories["all"]
             recorded = len(history)
             self._step(replies)
-            self.sessions.unknown += [(int(self.world.now_us), op) for op in history[recorded:] if op.return_us is None]
+            for op in history[recorded:]:
+                if op.return_us is None and not self._is_cut_off_from_a_leader():
+                    self.sessions.unknown.append((int(self.world.now_us), op))
+
+    def _leaders(self) -> set[tuple[int, int]]:
+        """Groups, with their leaders' nodes."""
+        return {(group, leader.node) for group in self.cluster.groups if (leader := self.cluster.leader(group))}
+
+    def _is_cut_off_from_a_leader(self) -> bool:
+        """One that stays may keep a write in a moving queue, without its notices arriving (docs/errors.md)."""
+        own, has_way = self.process.node, self.cluster.network.open
+        nodes = {node for _, node in self._leaders() & self.leaders_when_asked}
+        return not all(has_way(own, node) and has_way(node, own) for node in nodes - {own})
 
     def _time_out(self, asked: int) -> None:
         if asked == self.asked:

@@ -80,6 +80,7 @@ class TransactionShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     wait_us_max: int = 0  # once all groups have leaders, every request is answered within this time; 0: no bound
     deadline_ms: int = 3_000
     slot_order_nodes: int = 0  # so many nodes keep order only within a slot
+    checks_late_writes: bool = False  # a write that got UNKNOWN must not land behind a later command
     knows_outcomes: bool = False  # no request may get UNKNOWN
     queue_bytes: int = 1 << 25  # the backlog of a worker; it admits a quarter of that at first
 

@@ -35,6 +35,7 @@ class Streams:
     def __init__(self, world: World, network: Network, processes: dict[int, Any]) -> None:
         """processes: by node."""
         self._world, self._network, self._processes = world, network, processes
+        self.delays: list[tuple[int, int]] = []  # of the messages that waited for a way: when they were due, and came
         nodes = sorted(processes)
         self._streams = {(a, b): Stream() for a in nodes for b in nodes if a < b}
 
@@ -90,7 +91,9 @@ class Streams:
             return
         process, waiting = self._processes[node], stream.waiting[node]
         while waiting and waiting[0][0] <= self._world.now_us:
-            _, kind, body = waiting.popleft()
+            due, kind, body = waiting.popleft()
+            if self._world.now_us - due > LOOK_US:
+                self.delays.append((due, self._world.now_us))
             process.arrive(process.take_remote, source, number, kind, body)
 
     def _look(self, pair: tuple[int, int]) -> None:

@@ -13,6 +13,14 @@ CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)
 WATCHES = ("watches",)
 CONDITIONAL = "csrc/groups/txn/conditional_locks.c"
 SPREAD, TXN = "csrc/groups/coordinator/coordinator.c", "csrc/groups/local/txn.c"
+HAS_WATCHES = """static bool has_watches(const dist_txn *s)
+{
+    size_t len = 0;
+    for (const batch_member *m = s->batch ? s->batch->first : NULL; m; m = m->next)
+        len += m->ask.watches.len;
+    return len;
+}
+"""
 
 TXN_MUTATIONS: dict[str, Mutation] = {
     "slices-before-all-is-held": Mutation(
@@ -122,6 +130,14 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         "a new coordinator completes a conditional commit record although it finds a void lock",
         WATCHES,
         ((RECORD, "s->is_conditional ? RECORD_CONDITIONAL : 0", "0"),),
+    ),
+    "successor-takes-late-locks": Mutation(
+        "a new coordinator completes a record without watches, although commands have passed its missing locks",
+        ("unknowns",),
+        (
+            (RECORD, "s->is_conditional ? RECORD_CONDITIONAL : 0", "has_watches(s) && s->is_conditional ? 4 : 0"),
+            (RECORD, "static uint16_t record_flags(", HAS_WATCHES + "static uint16_t record_flags("),
+        ),
     ),
     "conditional-members-overtake": Mutation(
         "a batch gets a conditional commit record although a member watches what an earlier one writes",
