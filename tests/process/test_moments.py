@@ -23,6 +23,22 @@ def test_reads_see_whole_transactions(clients):
     assert_reads_see_whole_transactions(*clients, 60)
 
 
+@pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB"])
+def test_a_flush_leaves_no_part_of_a_transaction(clients, command):
+    writer, flusher = clients
+
+    def write(number):
+        pipeline = writer.pipeline(transaction=False)
+        for _ in range(10):
+            pipeline.eval("redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2])", 2, *ENDS)
+        pipeline.execute()
+
+    with repeating(write):
+        for _ in range(60):
+            flusher.execute_command(command)
+            assert len(set(flusher.mget(ENDS))) == 1
+
+
 def test_keys_follows_a_key_that_moves_within_a_vshard_during_the_scan(clients):
     writer, reader = clients
     writer.mset({f"{{a}}other\r\n{number}": 1 for number in range(10_000)} | {"{a}job:0": 1})

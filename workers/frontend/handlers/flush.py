@@ -4,7 +4,8 @@ Each group first drops the vShards in which it need not spare anything, which ta
 lists the keys in steps, and only their names go through the log. Does I/O.
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import cast
 
 from nodedb_node.errors import Kind
@@ -16,8 +17,11 @@ from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.keyspace import call_each_group, call_leader
 from workers.frontend.snapshots import gather_or_raise
+from workers.sidecar.moments import RESUMED
 
 FLUSHED_TOGETHER = 16  # vShards in which keys are deleted at the same time
+ATTEMPTS = 3
+OVERTAKEN = "UNKNOWN transactions wrote during the flush, and some of their keys may remain: flush again"
 ALL_DATABASES = b"*"
 TABLE_PREFIXES = tuple(prefix.partition("{")[0].encode() for prefix in (ROWS_PREFIX, ENTRIES_PREFIX))
 UNFINISHED_UPGRADE = "ERR this flush would also empty the SQL tables: run nodedb-node upgrade finish first"
@@ -25,9 +29,13 @@ UNFINISHED_UPGRADE = "ERR this flush would also empty the SQL tables: run nodedb
 
 async def flushall(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     groups = await _groups_to_flush(ctx, argv, covers_tables=True)
-    await call_each_group(ctx, groups, [b"nd.flush"])
-    if _spares_tables(ctx):
-        await _delete_remaining_keys(ctx, groups, ALL_DATABASES)
+
+    async def flush() -> None:
+        await call_each_group(ctx, groups, [b"nd.flush"])
+        if _spares_tables(ctx):
+            await _delete_remaining_keys(ctx, groups, ALL_DATABASES)
+
+    await _between_transactions(ctx, flush)
     await _drop_search_indexes(ctx)
     return resp.OK
 
@@ -35,11 +43,29 @@ async def flushall(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 async def flushdb(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     groups = await _groups_to_flush(ctx, argv, covers_tables=ctx.db == 0)
     database = b"%d" % ctx.db
-    await call_each_group(ctx, groups, [b"nd.flushdb", database])
-    await _delete_remaining_keys(ctx, groups, database)
+
+    async def flush() -> None:
+        await call_each_group(ctx, groups, [b"nd.flushdb", database])
+        await _delete_remaining_keys(ctx, groups, database)
+
+    await _between_transactions(ctx, flush)
     if ctx.db == 0:
         await _drop_search_indexes(ctx)
     return resp.OK
+
+
+async def _between_transactions(ctx: HandlerContext, flush: Callable[[], Awaitable[None]]) -> None:
+    """Flushes while distributed transactions wait. If they resume too early, the flush is repeated for their keys."""
+    if not ctx.shared_port:
+        return await flush()
+    moments = ctx.snapshots.moments
+    for _ in range(ATTEMPTS):
+        try:
+            return await moments.patiently(partial(moments.in_pause, flush))
+        except resp.ReplyError as error:
+            if str(error) != RESUMED:
+                raise
+    raise resp.ReplyError(OVERTAKEN)
 
 
 async def _groups_to_flush(ctx: HandlerContext, argv: list[bytes], covers_tables: bool) -> Sequence[range]:
