@@ -66,6 +66,9 @@ def test_expression(people, expression):
 
 
 QUERIES = {
+    "MATCH p = shortestPath((a {name: 'Ann'})-[r*]->(b {name: 'Cy'})) WHERE r[0].since = 2002 RETURN length(p)": [(1,)],
+    "MATCH p = shortestPath((a {name: 'Ann'})-[r*]->(b {name: 'Cy'})) WHERE length(p) > 1 AND length(p) < 1 RETURN p": [],
+    "MATCH p = shortestPath((a {name: 'Ann'})-[r*]->(b {name: 'Cy'})) WITH p WHERE length(p) > 1 RETURN p": [],
     "MATCH (p:Person) RETURN p.name ORDER BY p.age DESC, p.name SKIP 1 LIMIT 2": [("Bob",), ("Ann",)],
     "MATCH (p:Person) RETURN p.age, count(*), collect(p.name) ORDER BY p.age": [(30, 2, ["Ann", "Cy"]), (40, 1, ["Bob"]), (None, 1, ["Dee"])],
     "MATCH (p:Person) RETURN count(p.age), count(DISTINCT p.age), sum(p.age), min(p.name), max(p.age)": [(3, 2, 100, "Ann", 40)],
@@ -111,6 +114,7 @@ def test_columns_are_named_as_written(people):
 
 
 ERRORS = {
+    "MATCH p = shortestPath((a {name: 'Ann'})-[r*]->(b {name: 'Cy'})) WHERE length(p) > 1 RETURN p": "WHERE rejects a shortest path",
     "": "empty query",
     "MATCH (n)\nRETURN n n": "Invalid input 'n' at line 2, column 10",
     "RETURN 'open": "Unclosed quote",

@@ -18,7 +18,7 @@ from workers.engines.graph.cypher.columns import TESTED, ColumnPredicate, Column
 from workers.engines.graph.cypher.compiler import Compiler
 from workers.engines.graph.cypher.conditions import Comparison, extract_comparisons
 from workers.engines.graph.cypher.index_scans import ColumnScanProbe, EqualityProbe, IdProbe, Probe, RangeProbe
-from workers.engines.graph.cypher.runtime import Evaluator, Operator
+from workers.engines.graph.cypher.runtime import Batch, Context, Evaluator, Operator
 from workers.engines.graph.cypher.scope import UNKNOWN, Scope, StaticType
 from workers.engines.graph.cypher.syntax import (
     EdgePattern,
@@ -30,7 +30,7 @@ from workers.engines.graph.cypher.syntax import (
     Variable,
 )
 from workers.engines.graph.cypher.values import ANY
-from workers.engines.graph.model import Edge, EntityKind, GraphError, Index, Node, Path
+from workers.engines.graph.model import Edge, EntityKind, GraphError, Index, Node, Path, Value
 
 ELEMENTS_MAX = 250  # The limit on nodes and edges in one MATCH. Each adds an operator to the call stack.
 
@@ -106,6 +106,36 @@ def as_column_predicate(compiler: Compiler, condition: Expression, name: str) ->
     return ColumnPredicate(keys[0], compiler.compile_condition(condition, scope))
 
 
+def _conditions_on_shortest_paths(patterns: Sequence[Pattern], conditions: list[Expression]) -> list[Expression]:
+    """Returns the conditions that a longer path might meet if the shortest does not."""
+    shortest = [pattern for pattern in patterns if pattern.shortest]
+    paths = {pattern.variable for pattern in shortest if pattern.variable}
+    paths |= {element_variable_name(edge) for pattern in shortest for edge in pattern.edges}
+
+    def limits_length(condition: Expression) -> bool:
+        match condition:
+            case syntax.Operation("<" | "<=", (syntax.Call("length" | "size", (syntax.Variable(),)), limit)):
+                return not syntax.free_variables(limit) & paths
+        return False
+
+    return [test for test in conditions if syntax.free_variables(test) & paths and not limits_length(test)]
+
+
+def _required(condition: Evaluator) -> Evaluator:
+    """Fails where a condition would drop a shortest path, since the next shortest is not searched for."""
+
+    def evaluate(context: Context, batch: Batch) -> list[Value]:
+        results = condition(context, batch)
+        if not all(results):
+            raise GraphError(
+                "WHERE rejects a shortest path, and longer ones are not searched: "
+                "put the condition into the pattern, or after WITH to drop the path"
+            )
+        return results
+
+    return evaluate
+
+
 class MatchPlanner:
     """Plans one MATCH, and adds its variables to the scope."""
 
@@ -148,7 +178,9 @@ class MatchPlanner:
         for element in elements:
             found = inline_conditions(element)
             conditions += [] if isinstance(element, EdgePattern) and element.hops else found
-        for condition in conditions + syntax.conjuncts(where):
+        on_shortest = _conditions_on_shortest_paths(patterns, syntax.conjuncts(where))
+        conditions += [condition for condition in syntax.conjuncts(where) if condition not in on_shortest]
+        for condition in conditions:
             self._conditions[condition] = (
                 new if syntax.calls_random_function(condition) else syntax.free_variables(condition) & new
             )
@@ -164,6 +196,8 @@ class MatchPlanner:
             if pattern.shortest:
                 self._plan_shortest_path(pattern)
         self._tests += [self._compiler.compile_condition(condition, self._scope) for condition in self._conditions]
+        self._add_operators()
+        self._tests += [_required(self._compiler.compile_condition(test, self._scope)) for test in on_shortest]
         self._add_operators()
         self.is_ordered &= not any(operator.reorders for operator in self._plan)
         return self._plan
