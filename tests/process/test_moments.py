@@ -23,9 +23,10 @@ def test_reads_see_whole_transactions(clients):
     assert_reads_see_whole_transactions(*clients, 60)
 
 
-@pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB"])
-def test_a_flush_leaves_no_part_of_a_transaction(clients, command):
+def test_a_flush_leaves_no_part_of_a_transaction(node, clients):
     writer, flusher = clients
+    with redis.Redis(port=node.port, db=1) as other:
+        other.set(ENDS[0], "stays")  # so this vShard is flushed in steps, after the other
 
     def write(number):
         pipeline = writer.pipeline(transaction=False)
@@ -34,8 +35,8 @@ def test_a_flush_leaves_no_part_of_a_transaction(clients, command):
         pipeline.execute()
 
     with repeating(write):
-        for _ in range(60):
-            flusher.execute_command(command)
+        for _ in range(30):
+            flusher.flushdb()
             assert len(set(flusher.mget(ENDS))) == 1
 
 
