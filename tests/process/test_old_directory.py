@@ -312,6 +312,10 @@ def test_stored_defaults_and_checks_give_what_they_gave(tmp_path: Path, version:
                 assert rows(client, f"SELECT * FROM {name}") == rows(
                     client, f"INSERT INTO {name} DEFAULT VALUES RETURNING *"
                 )
+            notices = []
+            client.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+            assert rows(client, "CHECK TABLE t0") == []
+            assert "the expressions of c0, c1, " in notices.pop()
 
 
 def test_a_directory_starts_whose_log_renames_a_series_with_a_long_label(tmp_path: Path) -> None:
