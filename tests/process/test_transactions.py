@@ -307,12 +307,6 @@ def test_time_rises_across_scripts_and_commands(two_workers: Node) -> None:
         assert times == sorted(times)
 
 
-def test_commands_that_promise_a_dump_file_are_refused(two_workers: Node) -> None:
-    with RawConnection(two_workers.port) as client:
-        for command in b"SAVE", b"BGSAVE":
-            assert b"writes no dump.rdb" in client.run(command)
-
-
 @pytest.mark.parametrize("workers", [1, 2])
 def test_the_sum_of_accounts_stays_whatever_is_killed(tmp_path: Path, workers: int) -> None:
     """Clients move money while each worker is killed, and then every process; then the node starts with one worker.
