@@ -38,3 +38,9 @@ INSERT INTO padding VALUES (7, 'a'::char(3), 'a'::char(3)), (8, 'b', 'b')
 WITH gone AS (DELETE FROM padding WHERE id IN (2, 3) RETURNING coalesce(c, 'z') AS x) SELECT x || '!' FROM gone ORDER BY 1
 SELECT * FROM padding ORDER BY id
 DROP TABLE padding
+CREATE TABLE mixed (id int PRIMARY KEY, c char(3))
+INSERT INTO mixed VALUES (1, 'a'), (2, 'bc'), (3, NULL)
+SELECT coalesce(c, 'a') LIKE '___', concat(CASE WHEN id = 2 THEN 'x ' ELSE c END, '|'), octet_length(greatest(c, 'b')) FROM mixed ORDER BY id
+SELECT concat(m, '|') FROM (SELECT id, coalesce(c, 'z') AS m FROM mixed) AS part ORDER BY id
+SELECT coalesce(c, 'z') LIKE '___' FROM mixed GROUP BY coalesce(c, 'z') ORDER BY 1
+DROP TABLE mixed

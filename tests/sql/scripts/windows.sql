@@ -27,3 +27,20 @@ SELECT to_json(ARRAY[ARRAY[1.5, NULL], ARRAY[2.5, 3.5]]), to_json(ARRAY[ARRAY[1]
 SELECT v, places, round(v, places)::float8, trunc(v, places)::float8 FROM (VALUES (1250.455), (-1250.455), (0.004), (NULL)) AS a (v), (VALUES (-4), (-2), (0), (2), (3), (9), (NULL)) AS b (places) ORDER BY 1, 2
 SELECT round(price / lag(price) OVER (ORDER BY id), (SELECT 1))::float8, round(price, NULL), round(price, 2 - 1) FROM readings ORDER BY id
 DROP TABLE readings
+CREATE TABLE ranked (id int PRIMARY KEY, d date, s text, a int[], b boolean, v interval, j jsonb)
+INSERT INTO ranked VALUES (1, '2024-02-29', '7', '{1,2}', true, '25 hours', '["z"]'), (2, '2023-01-01', '10', '{}', false, '24 hours', '[1, 2]'), (3, '2024-12-30', 'x', NULL, NULL, NULL, NULL), (4, NULL, NULL, '{3,NULL}', true, '1 day', '10')
+SELECT rank() OVER (ORDER BY extract(year FROM d)), count(*) OVER (PARTITION BY to_char(d, 'YYYY')) FROM ranked ORDER BY id
+SELECT extract(year FROM d), rank() OVER (ORDER BY extract(year FROM d) DESC) FROM ranked GROUP BY extract(year FROM d) ORDER BY 1
+SELECT id, rank() OVER (ORDER BY s::int) FROM ranked WHERE id <> 3 ORDER BY id
+SELECT id, rank() OVER (ORDER BY s::int) FROM ranked ORDER BY id
+SELECT array_agg(DISTINCT extract(year FROM d) ORDER BY extract(year FROM d)) FROM ranked
+SELECT 1 = ANY (lag(a) OVER (ORDER BY id)), id <> ALL (lead(a, 2) OVER (ORDER BY id)), 2 > ANY (first_value(a) OVER (ORDER BY id DESC)) FROM ranked ORDER BY id
+SELECT 4 = ANY (ARRAY[count(*)]), 1 <> ALL (array_agg(1)), (SELECT 4) = ANY (array_agg(id)) FROM ranked
+SELECT '[1.0, 2]' = ANY (array_agg(j) OVER (ORDER BY id)) FROM ranked ORDER BY id
+SELECT every(b) FILTER (WHERE id <> 2), every(DISTINCT b) FROM ranked
+SELECT every(b) OVER (ORDER BY id) FROM ranked ORDER BY id
+SELECT greatest(j, '[3]', '9'), least(j, NULL, '[3]'), greatest(j, j), least(v, '1 day'), greatest(interval '1 day', v) FROM ranked ORDER BY id
+SELECT greatest(max(v), (SELECT min(v) FROM ranked WHERE id = 1)), least(jsonb_agg(id ORDER BY id), '[5]') FROM ranked
+SELECT gcd(id, 2) + 2147483646 FROM ranked
+SELECT pg_typeof(gcd(id, 2)), pg_typeof(lcm(id, 2::bigint)) FROM ranked WHERE id = 1
+DROP TABLE ranked

@@ -37,6 +37,8 @@ from workers.engines.sql.rewrite.numeric_semantics import (
     plain_numeric_cast,
     wide_common_type,
 )
+from workers.engines.sql.rewrite.ordering import first_extreme
+from workers.engines.sql.rewrite.padding import pad_mixed_value
 from workers.engines.sql.rewrite.rules import RULES, search_by_pattern
 from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Resolved, Signature, families_of, resolve
 from workers.engines.sql.rewrite.sql_type import (
@@ -94,6 +96,7 @@ class CallRewriter:
         self.binder, self._type_of, self._enums = binder, binder.type_of, enums
         self.parameter_types = dict[int, SqlType]()  # what their contexts expect
         self.extractions = list[tuple[Node, JsonPath]]()
+        self.has_groups = False
         self.has_grouped_cast = False  # a cast to numeric may be a key of GROUP BY, so all its uses must be alike
         self.zoned_locations = set[int]()  # where the text has strings that were read as timestamptz
 
@@ -273,8 +276,12 @@ class CallRewriter:
         if "same" in families and INET in kinds:
             raise SqlError("0A000", f"{name}(inet) is not supported", "use ORDER BY")
         if "same" in families:
-            return node | {BOUND: self.unify(arguments).or_text}
+            kind = self.unify(arguments).or_text
+            return (self._extreme(name, arguments, kind) or node) | {BOUND: kind}
         return self._implement(signature, node, arguments)
+
+    def _extreme(self, name: str, values: list[Node], kind: SqlType) -> Node | None:
+        return first_extreme(name, values, kind)
 
     def _translate(self, pattern: Node, family: str, flags: list[Node]) -> Node:
         if family == "regex":
@@ -284,7 +291,9 @@ class CallRewriter:
     def _pad(self, values: Sequence[Node]) -> None:
         """Gives values of char(n) the spaces that a column lacks."""
         for value, kind in zip(values, [*map(self._type_of, values)], strict=True):
-            if kind.is_padded and kind.modifiers and not (kind.dimensions or kind.constants):
+            if kind.is_padded and kind.modifiers and kind.constants and not kind.dimensions:
+                replace_node(value, pad_mixed_value(value, kind, self.has_groups) | {BOUND: BPCHAR})
+            elif kind.is_padded and kind.modifiers and not kind.dimensions:
                 replace_node(value, fill_template(f"rpad(x, {kind.modifiers}, ' ')", x=value) | {BOUND: BPCHAR})
 
     def restore_spaces(self, values: Sequence[Node], pads: bool) -> None:

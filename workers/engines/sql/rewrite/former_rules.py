@@ -38,6 +38,7 @@ to_timestamp(text, fields) timestamptz = strptime(x, y)
 to_date(text, fields) date = strptime(x, y)
 json_strip_nulls(json) jsonb = @json strip_nulls
 json_object(any, any)
+gcd lcm(int4, int4)
 ::json(text)
 [](array, int) = x[CASE WHEN y > 0 THEN y END]
 """)
@@ -102,6 +103,9 @@ class FormerCallRewriter(CallRewriter):
 
     def _power(self, arguments: list[Node]) -> None:
         """All powers are floats."""
+
+    def _extreme(self, name: str, values: list[Node], kind: SqlType) -> None:
+        """greatest and least compare jsonb as text, and intervals field by field."""
 
     def _check_json_constant(self, value: Node) -> None:
         """NaN and trailing commas pass."""

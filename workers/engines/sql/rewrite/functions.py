@@ -197,6 +197,10 @@ def _checked_json(text: str) -> str:
     return text
 
 
+def _fail(message: str) -> str:
+    raise ValueError(message)
+
+
 TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "array": lambda text: array_as_list(text) if is_array_literal(text) else text,
     "bool": lambda text: TRUTHS.get(text.strip().lower(), text.strip()),
@@ -229,6 +233,7 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
         re.sub, r"\\.?", lambda one: {r"\&": r"\0"}.get(one[0], "\\" * (one[0][1:] not in [*"\\0123456789"]) + one[0])
     ),
     "fields": partial(TIME_PART.sub, _translate_time_field),
+    "fail": _fail,
     "format": _format,
     "reverse": lambda text: text[::-1],
     "upper": lambda text: "".join(one.upper() if len(one.upper()) == 1 else one for one in text),

@@ -12,7 +12,9 @@ from workers.engines.sql.parse.syntax_tree import (
     Node,
     arguments_of,
     column_ref_node,
+    fill_template,
     fold_case,
+    function_call_node,
     replace_node,
     select_all,
     subquery_node,
@@ -24,6 +26,7 @@ from workers.engines.sql.rewrite.sql_type import (
     INET,
     JSON,
     JSONB,
+    Family,
     SqlType,
 )
 
@@ -36,6 +39,21 @@ def sort_key(value: Node, kind: SqlType) -> Node:
     if kind == INET:
         return text_operation_node("inet key", value | {"alias": ""})
     return cast_to(value, kind) if kind.is_enum else json_operation_node("sort key", value | {"alias": ""})
+
+
+def first_extreme(name: str, values: list[Node], kind: SqlType) -> Node | None:
+    """greatest or least of jsonb or intervals. Of equal values, the first wins. duckdb's own would compare jsonb as
+    text, and take 25 hours for less than a day."""
+    is_interval = kind.family is Family.INTERVAL
+    if name not in ("greatest", "least") or not (kind == JSONB or is_interval):
+        return None
+    best, other = (column_ref_node(word) for word in ("best value", "other value"))
+    keys = (best, other) if is_interval else (sort_key(best, kind), sort_key(other, kind))
+    template = f"""list_reduce(x, lambda "best value", "other value":
+        CASE WHEN z {">" if name == "greatest" else "<"} y OR "best value" IS NULL THEN "other value"
+        ELSE "best value" END)"""
+    listed = function_call_node("list_value", *(cast_to(value, kind) for value in values))
+    return fill_template(template, x=listed, y=keys[0], z=keys[1])
 
 
 def rewrite_sort_keys(node: Node, type_of: Callable[[Node], SqlType], columns: Columns) -> None:

@@ -6,6 +6,8 @@ sees spaces. The query adds them if it never compares the column. Otherwise the 
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import structs
@@ -16,11 +18,13 @@ from workers.engines.sql.parse.syntax_tree import (
     fill_template,
     find_expressions,
     fold_case,
+    function_call_node,
     is_string_constant,
     replace_node,
     string_node,
 )
 from workers.engines.sql.rewrite.binder import BOUND, alternatives
+from workers.engines.sql.rewrite.bound_call import expand
 from workers.engines.sql.rewrite.sql_type import SqlType
 
 
@@ -40,6 +44,20 @@ def pad_in_result(values: pa.ChunkedArray, kind: SqlType) -> pa.ChunkedArray:
     constants = pa.array(kind.constants, pa.string())
     places = pc.index_in(values, pc.utf8_rtrim(constants, " "))
     return pc.coalesce(pc.take(constants, places), pc.utf8_rpad(values, int(kind.modifiers)))
+
+
+def pad_mixed_value(value: Node, kind: SqlType, may_be_key: bool) -> Node:
+    """Pads an argument of a function that sees spaces. Its constants are found by value if they are out of reach, or if
+    it must still match a key of GROUP BY."""
+    padded = deepcopy(value)
+    branches = _branches(padded)
+    if not may_be_key and all(is_string_constant(branch) or not _constants_of(branch) for branch in branches):
+        for branch in branches:
+            _pad(branch, kind.modifiers)
+        return padded
+    constants = function_call_node("list_value", *map(string_node, kind.constants))
+    trimmed = function_call_node("list_value", *(string_node(text.rstrip(" ")) for text in kind.constants))
+    return expand(f"coalesce(y[list_position(z, x)], rpad(x, {kind.modifiers}, ' '))", [value, constants, trimmed])
 
 
 def _uncompared_values(query: Node, place: int) -> list[Node]:

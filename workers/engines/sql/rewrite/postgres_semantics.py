@@ -78,7 +78,13 @@ from workers.engines.sql.rewrite.ordering import (
 )
 from workers.engines.sql.rewrite.padding import pad_in_query
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
-from workers.engines.sql.rewrite.select_parts import called_name, is_aggregate_call, is_volatile_call, own_expressions
+from workers.engines.sql.rewrite.select_parts import (
+    called_name,
+    is_aggregate_call,
+    is_volatile_call,
+    needs_own_query,
+    own_expressions,
+)
 from workers.engines.sql.rewrite.signatures import common_type, resolve
 from workers.engines.sql.rewrite.spellings import Spellings
 from workers.engines.sql.rewrite.sql_type import (
@@ -96,7 +102,13 @@ from workers.engines.sql.rewrite.sql_type import (
     SqlType,
 )
 from workers.engines.sql.rewrite.using_joins import expand_stars
-from workers.engines.sql.rewrite.volatile_calls import CALL_SITE, OPERAND, merge_copied_calls, with_operand
+from workers.engines.sql.rewrite.volatile_calls import (
+    CALL_SITE,
+    OPERAND,
+    allow_failing_keys,
+    merge_copied_calls,
+    with_operand,
+)
 from workers.engines.sql.schema.table import CURRENT_RULES
 from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.values.types import type_named
@@ -172,6 +184,7 @@ class Rewriter:
             guard_arguments(query)
             if self._has_subqueries:
                 guard_subqueries(query)
+        allow_failing_keys(query)
         return tuple(query[BOUND])
 
     def bind_query(self, query: Node, scope: Scope) -> Columns:
@@ -204,6 +217,7 @@ class Rewriter:
     def _bind_select(self, query: Node, scope: Scope) -> Columns:
         written_keys = len(query["group_expressions"])
         if query["group_sets"]:
+            self.calls.has_groups = True
             self.calls.has_grouped_cast |= any(
                 map(is_plain_numeric_cast, (*query["group_expressions"], *query["select_list"]))
             )
@@ -523,6 +537,9 @@ class Rewriter:
             kind = UNRESOLVED if (kind := self._type_of(array)) == UNTYPED else kind
             elements = "list_transform(x, lambda one: rtrim(one, ' '))" if kind.is_padded else "x"
             replace_node(array, expand(f"coalesce({elements}, [NULL])", [array]) | {BOUND: kind})
+            if needs_own_query(array):
+                replace_node(node, self._compare_with_elements(node["comparison_type"], value, array))
+                return
         columns = self.bind_query(query, scope)
         values = arguments_of(value) if len(columns) > 1 and value.get("function_name") == "row" else [value]
         if len(values) != len(columns):
@@ -539,6 +556,15 @@ class Rewriter:
                 is_replaced = True
         if is_replaced:
             node["subquery"]["node"] = build_select(others, subquery_node(query, names))
+
+    def _compare_with_elements(self, sign: str, value: Node, array: Node) -> Node:
+        """ANY without a subquery."""
+        element = column_ref_node("each element") | {BOUND: self._type_of(array).element}
+        self._compare(sign, [value, element])
+        test = fill_template("x = y", x=fill_template("operands['value']"), y=element) | {"type": sign}
+        template = """list_transform([{'value': x, 'array': y}],
+            lambda operands: any_true(list_transform(operands['array'], lambda "each element": z)))[1]"""
+        return fill_template(template, x=value, y=array, z=test) | {BOUND: BOOLEAN}
 
 
 def _has_options(call: Node) -> bool:

@@ -379,6 +379,7 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "date_trunc": _date_trunc,
     "default": _window_default,
     "element": _element,
+    "every": lambda call: renamed_call(call.node, "bool_and"),
     "extract": extract_field,
     "first_match": _first_match,
     "format": _format,

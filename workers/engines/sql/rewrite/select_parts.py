@@ -57,6 +57,17 @@ def own_expressions(parts: Iterable[Node | None]) -> Iterator[Node]:
     return (node for node in walk_nodes([*parts], without="subquery") if "class" in node)
 
 
+def needs_own_query(value: Node) -> bool:
+    """Whether it would mean something else in a subquery: it has a window, or an aggregate that no column ties to its
+    query."""
+    calls = (node for node in own_expressions([value]) if "function_name" in node)
+    return any(
+        call["class"] == "WINDOW"
+        or (not any("column_names" in part for part in own_expressions([call])) and is_aggregate_call(call))
+        for call in calls
+    )
+
+
 def calls_of(names: frozenset[str], parts: Iterable[Node | None]) -> list[Node]:
     return [node for node in own_expressions(parts) if called_name(node) in names]
 

@@ -53,7 +53,9 @@ SIGNATURES = r"""
     THEN text_operation('float out of range', [''])::FLOAT ELSE native END
 -(int4) = 0 - x
 - @ abs(float|int|numeric)
-& | gcd lcm(int, int)
+& |(int, int)
+gcd lcm(int4, int4) int4 = native
+gcd lcm(int, int)
 <<(int, int4)
 >>(int4, int4) = x >> (y & 31)
 >>(int, int4) = x >> (y & 63)
@@ -261,7 +263,8 @@ lag lead(any, int4, any) = @default
 nth_value(any, int4) = @position
 ntile(int4) int4 = native
 bit_and bit_or bit_xor(int)
-bool_and bool_or every(bool) bool
+bool_and bool_or(bool) bool
+every(bool) bool = @every
 string_agg(text, text) text = @separator
 string_agg(bytea, bytea) bytea = @joined_bytes
 quantile_cont(any, any?) = @percentile

@@ -19,11 +19,13 @@ from workers.engines.sql.once import compute_once
 from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.syntax_tree import (
     Node,
+    arguments_of,
     child_expressions,
     column_ref_node,
     empty_database,
     fill_template,
     function_call_node,
+    replace_node,
 )
 from workers.engines.sql.rewrite.binder import BOUND, field_of
 from workers.engines.sql.rewrite.functions import MACROS, REGEXP_MACROS
@@ -31,6 +33,7 @@ from workers.engines.sql.rewrite.select_parts import SET_CALLS, called_name, is_
 
 CALL_SITE = "call site"  # the field for a volatile call's position in the statement's text, which its copies share
 OPERAND = column_ref_node("the operand")  # it stands for the value that `with_operand` computes
+STABLE_ERROR = "CASE WHEN text_operation('fail', [x]) IS NULL THEN NULL END"
 
 
 def merge_copied_calls(query: Node) -> None:
@@ -151,3 +154,20 @@ def _map_children(node: Node, change: Callable[[Node], Node]) -> Node:
         return part
 
     return {field: copy(part) for field, part in node.items()}
+
+
+def allow_failing_keys(query: Node) -> None:
+    """duckdb takes `error` for volatile, so it refuses the checks of extract and its kin in the keys of a window or of
+    an aggregate with DISTINCT. Such a statement fails by another function, everywhere, so that equal parts still
+    match."""
+    failures, keys = list[Node](), list[Node | None]()
+    for node in walk_nodes(query):
+        if node.get("function_name") == "error":
+            failures.append(node)
+        elif node.get("class") == "WINDOW":
+            keys += [*node["partitions"], *node["orders"]]
+        elif node.get("distinct"):
+            keys.append(node.get("order_bys"))
+    if failures and any(node.get("function_name") == "error" for node in walk_nodes(keys)):
+        for call in {id(call): call for call in failures}.values():
+            replace_node(call, fill_template(STABLE_ERROR, x=arguments_of(call)[0]))
