@@ -3,6 +3,7 @@
 import asyncio
 import datetime
 import os
+import random
 import re
 from collections.abc import Iterator
 from decimal import Decimal
@@ -17,10 +18,12 @@ from psycopg.types.numeric import Float4
 from tests.process.node import ROOT, Node
 from tests.process.postgresql import postgresql
 from tests.process.test_postgresql import again, connected
-from tests.seeds import SEED
+from tests.seeds import SEED, rounds
 from tests.sql import damaged_texts, random_times
+from tests.sql.compared_scripts import Comparison
 from tests.sql.random_orders import OrderScript
 from tests.sql.random_ranges import range_scripts
+from tests.sql.random_statements import Generator, Scope, clause
 from tests.sql.random_tables import Script, Statement, numeric_script
 
 pytestmark = pytest.mark.process
@@ -540,6 +543,28 @@ def test_random_times_around_changes_of_the_clocks_are_the_same(servers: list[st
             wanted = outcome(real, text)
             assert not isinstance(wanted, str), text
             assert outcome(node, text) in ([wanted, "error 0A"] if may_be_refused else [wanted]), text
+
+
+@pytest.mark.slow
+def test_random_typed_statements_have_the_same_results(servers: list[str]) -> None:
+    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+        comparison = Comparison(real, node)
+        shrunk = [
+            str(difference) for random_ in rounds(400) if (difference := comparison.check(Generator(random_).script()))
+        ]
+    print(comparison.summary())
+    if shrunk:
+        pytest.fail("\n\n".join(shrunk), pytrace=False)
+    assert comparison.verdicts["refused"] < comparison.verdicts["same"] / 20
+
+
+def test_a_difference_between_typed_statements_is_shrunk(servers: list[str]) -> None:
+    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+        comparison = Comparison(real, node)
+        node.execute("SET TimeZone = 'UTC'")
+        value = Generator(random.Random(1)).fill("text", "concat({text}, {int}, {date}, x.m)", Scope(("x",)), 4)
+        difference = comparison.check(clause(clause("SELECT ", value, " FROM x")))
+    assert difference and len(difference.statements[0]) < 80 < len(str(value))
 
 
 def test_binary_copy_has_the_same_bytes(servers: list[str]) -> None:
