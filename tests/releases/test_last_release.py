@@ -211,6 +211,7 @@ def test_a_cluster_is_upgraded_under_load(release, tmp_path):
 def test_users_and_revocations_hold_while_versions_are_mixed(release, tmp_path):
     """Nodes of this version join the release, which sends them no users. Then each version has its turn."""
     programs, settings = {1: release, 2: ROOT, 3: ROOT}, {"NODEDB_CLIENTS_USERS_FILE": str(tmp_path / "users")}
+    settings["NODEDB_STORE_PAGE_BYTES"] = "4KiB"  # the release is built with the system's LMDB
     (tmp_path / "users").write_text("user former on nopass\nuser kept on nopass\n")
     cluster = Mixed(str(tmp_path), 3, 1, free_ports(400) - 100, "mtls", BUSY_MACHINE | settings, str(release), programs)
     users = UserClients([cluster.port(node) for node in cluster.numbers], False, run_seed())
