@@ -69,7 +69,7 @@ def column_values(column: pa.ChunkedArray) -> list[Any]:
 
 def encode_result(answer: StatementResult, version: int, bytes_max: int) -> bytes:
     """Encodes a result as the column names followed by the rows. Raises SqlError above `bytes_max`."""
-    if answer.notice:
+    if answer.notice and answer.table is None:
         return f"+OK: {answer.notice}\r\n".encode()
     if answer.table is None:
         return resp.OK if answer.written is None else b":%d\r\n" % answer.written
