@@ -34,6 +34,7 @@ def keys(node: Node) -> Iterator[redis.Redis]:
         client.execute_command("SQL", "CREATE TABLE IF NOT EXISTS wide (n int) WITH (prefix = 'sql:')")
         client.execute_command("SQL", "INSERT INTO t VALUES (1, 'one')")
         yield client
+        client.execute_command("SQL", "DROP TABLE IF EXISTS t")
         client.flushall()
 
 
@@ -59,14 +60,15 @@ def test_other_writes_are_refused(keys: redis.Redis, node: Node) -> None:
     assert rows(keys) == [[1, "one"]]
 
 
-def test_rows_can_be_read_and_flushed_and_similar_keys_written(keys: redis.Redis) -> None:
+def test_rows_can_be_read_and_similar_keys_written_and_flushed(keys: redis.Redis) -> None:
     (row,) = keys.keys("sql:table:t:*")
     assert keys.hget(row, "s") == "one"
     assert keys.copy(row, "copy")
     assert keys.mset(dict.fromkeys(["sql:table:t", "sql:table:tt:1", "sql:table::t:", "sql:index:u:1", "sql:t:1"], 1))
     assert keys.execute_command("SQL", "INSERT INTO wide (key, n) VALUES ('sql:table:u:1', 2)") == 1
     keys.flushdb()
-    assert rows(keys) == []
+    assert rows(keys) == [[1, "one"]]
+    assert all(key.startswith(("sql:table:t:", "sql:index:t:")) for key in keys.keys("*"))
     keys.execute_command("SQL", "DROP TABLE t")
     assert keys.set(row, 1)
 
