@@ -243,7 +243,7 @@ def test_users_and_revocations_hold_while_versions_are_mixed(release, tmp_path):
         (tmp_path / "users").write_text("user kept on nopass\n")
         for node, program in ((2, ROOT), (2, release), (1, ROOT), (2, ROOT)):
             cluster.restart(node, program)
-            users.run_round()
+            users.run_round([cluster.port(node)])  # the release does not delete a user of which it has yet to hear
             users.check_all()
             issue_and_revoke(node)
             wait_for(lambda: all(names_at(one) == {"kept"} for one in cluster.numbers), "the file's edit", WAIT_S)

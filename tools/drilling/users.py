@@ -41,20 +41,21 @@ class UserClients(ClientThreads):
 
     def _run_client(self) -> None:
         while not self._stopping.wait(self._rng.uniform(0, THINK_S_MAX)):
-            self.run_round()
+            self.run_round(self._ports)
 
-    def run_round(self) -> None:
+    def run_round(self, ports: Sequence[int]) -> None:
+        """Sends each change to one of these ports."""
         number = self._round + 1
         secret = hashlib.sha256(b"password %d" % number).hexdigest()
-        if self._change("SETUSER", "staff", "reset", "on", f"#{secret}", f"~round:{number}", "+ping"):
+        if self._change(ports, "SETUSER", "staff", "reset", "on", f"#{secret}", f"~round:{number}", "+ping"):
             self._round = number
-            self._change("SETUSER", f"guest-{number}", "on", "nopass")
-            self._change("DELUSER", f"guest-{number}")
+            self._change(ports, "SETUSER", f"guest-{number}", "on", "nopass")
+            self._change(ports, "DELUSER", f"guest-{number}")
 
-    def _change(self, *words: str) -> bool:
+    def _change(self, ports: Sequence[int], *words: str) -> bool:
         """Repeats a change at random nodes until one acknowledges it. Returns False if the drill ends first."""
         while not self._stopping.is_set():
-            with suppress(redis.RedisError), _connect(self._rng.choice(self._ports)) as client:
+            with suppress(redis.RedisError), _connect(self._rng.choice(ports)) as client:
                 client.execute_command("ACL", *words)
                 self.done["user changes"] += 1
                 for port in self._ports:
