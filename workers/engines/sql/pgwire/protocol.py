@@ -13,12 +13,10 @@ from functools import partial
 from typing import Any, TypeVar
 
 import pyarrow as pa
-from msgspec import Struct
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.around_queries import Copy, parse_copy, parse_declare, parse_fetch
-from workers.engines.sql.parse.dml import has_returning
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import (
@@ -33,7 +31,16 @@ from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.constants import check_constants
 from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer, CopyOutEncoder, Row
 from workers.engines.sql.pgwire.cursors import ClientCursors, Portal
-from workers.engines.sql.pgwire.parameter_types import only_shown_parameters
+from workers.engines.sql.pgwire.prepared import (
+    BoundStatement,
+    Statement,
+    binary_format_flags,
+    cast_parameters,
+    check_room_to_prepare,
+    column_type_oids,
+    plan_binding,
+    returns_rows,
+)
 from workers.engines.sql.pgwire.requests import (
     AskIsMirror,
     AwaitDrain,
@@ -61,23 +68,17 @@ from workers.engines.sql.pgwire.statements import (
     first_word,
     parse_execute_arguments,
     parse_prepare,
-    replace_parameters,
     split_statements,
 )
 from workers.engines.sql.session.explain import executed_text
 from workers.engines.sql.session.known_settings import ROLE_SETTINGS
-from workers.engines.sql.session.session import READS
 from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
-from workers.engines.sql.values.parameters import may_need_conversion, parameter_reader, read_parameters
-from workers.engines.sql.values.types import BPCHAR, INET, TEXT, duckdb_cast_type, oid_for_arrow_type
+from workers.engines.sql.values.parameters import may_need_conversion, read_parameters
 
 T = TypeVar("T")
 Talk = Generator[Request, Any, T]
-STATEMENTS_MIN = 1_000  # so many can always be prepared, and further ones while all fit into PREPARED_BYTES_MAX
-PREPARED_BYTES_MAX = 16 << 20
-STATEMENT_OVERHEAD_BYTES = 2048
 PORTALS_MAX = 100
 DESCRIPTIONS_MAX = 64
 SMALL_COPY_BATCHES = 10
@@ -87,7 +88,6 @@ IDLE_STATES = {"I": "idle", "T": "idle in transaction", "E": "idle in transactio
 AWAIT_INPUT = AwaitInput()
 CONNECTION_CHECKS = "", "select 1", "-- ping"  # what pools send before they hand a connection out
 UNSENT_BYTES = 1 << 16  # rows are buffered up to this size before a flush
-ANSWERS = {"show", "fetch", "check", *map(str.lower, READS)}  # statements that give rows
 WRITING = {"copy", "truncate", *map(str.lower, WRITES)}
 CHANGING = {*WRITING, *map(str.lower, DEFINING)}
 
@@ -99,46 +99,6 @@ class ConnectionSecurity:
     local: bool  # the client is on this machine
     offers_tls: bool
     demands_tls: bool = False
-
-
-class Binding(Struct):
-    """What all Bind messages for a statement share, as long as they give its parameters in the same formats."""
-
-    forms: bytes  # as in the message
-    text: str  # with casts
-    readers: list[Callable[[bytes], str]]  # give the parameters' texts
-    returns_rows: bool
-
-
-@dataclass
-class Statement:
-    """A prepared statement with the type ids of its parameters, where 0 means unknown."""
-
-    text: str
-    oids: list[int]
-    schema: pa.Schema | None = None  # the result columns that Describe reported
-    binding: Binding | None = None  # for the present types
-
-
-class BoundStatement(Struct):
-    """A statement with its parameters' values."""
-
-    statement: Statement
-    text: str
-    values: list[str | None]
-    formats: Sequence[int] = ()
-    portal: Portal | None = None  # the result, once the statement has run
-
-    def check_result_columns(self, result: pa.Table) -> None:
-        """Refuses rows whose columns are not those that the client expects. Raises SqlError."""
-        told, schema = self.statement.schema, result.schema
-        if told is not None and told is not schema:
-            if _wire_types(schema) != _wire_types(told):
-                error = SqlError("0A000", "cached plan must not change result type", "prepare the statement again")
-                raise error.with_fields(routine="RevalidateCachedQuery")  # drivers then prepare it again by themselves
-            self.statement.schema = schema  # a plan's next result has the same object
-        if len(self.formats) > 1:
-            _binary_format_flags(self.formats, result.num_columns)
 
 
 class Protocol:
@@ -418,10 +378,8 @@ class Protocol:
     def _prepare_statement(self, name: str, text: str, oids: list[int]) -> None:
         if name and name in self._statements:
             raise SqlError("42P05", f'prepared statement "{name}" already exists')
-        if name and (count := len(self._statements)) >= STATEMENTS_MIN:
-            text_bytes = len(text) + sum(len(statement.text) for statement in self._statements.values())
-            if text_bytes + count * STATEMENT_OVERHEAD_BYTES > PREPARED_BYTES_MAX:
-                raise SqlError("53400", f"{count} statements are prepared: close some, or DEALLOCATE ALL")
+        if name:
+            check_room_to_prepare(self._statements.values(), text)
         statements = split_statements(text)
         if len(statements) > 1:
             raise SqlError("42601", "cannot insert multiple commands into a prepared statement")
@@ -449,7 +407,7 @@ class Protocol:
         ):
             yield from self._infer_parameter_types(statement)
         if statement.binding is None or statement.binding.forms != forms:
-            statement.binding = _plan_binding(statement, forms)
+            statement.binding = plan_binding(statement, forms)
         binding = statement.binding
         bound = BoundStatement(statement, binding.text, read_parameters(binding.readers, given), formats)
         self._bound[name] = bound
@@ -478,11 +436,11 @@ class Protocol:
         if not bound.text:
             self.written.append(wire.NO_ROWS)
             return
-        if not _returns_rows(bound.text):
+        if not returns_rows(bound.text):
             self.written.append(wire.NO_ROWS)
             return
         if not self._buffer.startswith(b"E") and bound.portal is None and first_word(bound.text) in WRITING:
-            schema = yield Describe(_cast_parameters(bound.statement, "NULL"))  # only Execute may write
+            schema = yield Describe(cast_parameters(bound.statement, "NULL"))  # only Execute may write
             self._send_description(schema, bound.formats)
             return
         self._alone = self._buffer.startswith(b"E") and self._buffer.startswith(
@@ -501,7 +459,7 @@ class Protocol:
             statement.binding = None
 
     def _result_schema(self, statement: Statement) -> Talk[pa.Schema | None]:
-        if not _returns_rows(statement.text):
+        if not returns_rows(statement.text):
             return None
         if first_word(statement.text) == "fetch":  # describing must not move the cursor
             rows_ = self._cursors.find(parse_fetch(postgres.parse(statement.text))[0]).table
@@ -509,7 +467,7 @@ class Protocol:
         if first_word(statement.text) == "show":
             table = (yield from self._run_statement(statement.text, ())).table
             return None if table is None else table.schema
-        return (yield Describe(_cast_parameters(statement, "NULL")))
+        return (yield Describe(cast_parameters(statement, "NULL")))
 
     def _find_portal(self, name: str) -> BoundStatement:
         if name in self._bound:
@@ -545,7 +503,7 @@ class Protocol:
         if (key := (id(schema), *formats)) not in self._descriptions:
             if len(self._descriptions) >= DESCRIPTIONS_MAX:
                 self._descriptions.clear()
-            self._descriptions[key] = schema, wire.row_description(schema, _binary_format_flags(formats, len(schema)))
+            self._descriptions[key] = schema, wire.row_description(schema, binary_format_flags(formats, len(schema)))
         self.written.append(self._descriptions[key][1])
 
     def _send_rows(self, portal: Portal, formats: Sequence[int], most: int) -> Talk[None]:
@@ -554,7 +512,7 @@ class Protocol:
             self.written.append(wire.command_complete(portal.tag))
             return
         part = portal.next_rows(most or portal.table.num_rows)
-        for some in rows.data_row_messages(part, _binary_format_flags(formats, part.num_columns)):
+        for some in rows.data_row_messages(part, binary_format_flags(formats, part.num_columns)):
             self.written.append(some)
             self._unsent_bytes += len(some)
             if self._unsent_bytes > UNSENT_BYTES:
@@ -628,7 +586,7 @@ class Protocol:
                 prepared = self._find_statement(statement.fields["name"])
                 return (
                     yield from self._run_statement(
-                        _cast_parameters(prepared, "${}"), parse_execute_arguments(statement, len(prepared.oids))
+                        cast_parameters(prepared, "${}"), parse_execute_arguments(statement, len(prepared.oids))
                     )
                 )
             case "deallocate":
@@ -731,7 +689,7 @@ class Protocol:
                 raise SqlError("25006", "cannot execute COPY FROM in a read-only transaction")
             if not (form.is_atomic or self._is_own_transaction):
                 raise SqlError("25001", "COPY with ATOMIC false cannot run inside a transaction block")
-            oids = _column_type_oids((yield Describe(copy.query)))
+            oids = column_type_oids((yield Describe(copy.query)))
             self.written.append(wire.copy_response(b"G", len(oids), form.is_binary))
             return Portal(f"COPY {(yield from self._copy_in(copy, CopyInBuffer(form, oids), form))}")
         if first_word(copy.query).upper() not in QUERY_STARTS:
@@ -846,11 +804,6 @@ def _needs_commit(text: str) -> bool:
     return (first := first_word(text)) in CHANGING or first == "set" or has_locking_clause(postgres.parse(text))
 
 
-@cached_by_text
-def _returns_rows(text: str) -> bool:
-    return first_word(text) in ANSWERS or has_returning(text)
-
-
 def _parse_set_config_call(text: str) -> list[Tree]:
     """The arguments of a query that only calls set_config, as Django does to set the time zone."""
     query = postgres.parse(text).tree.get("SelectStmt", {})
@@ -860,47 +813,3 @@ def _parse_set_config_call(text: str) -> list[Tree]:
             if is_plain and postgres.name_parts(call["funcname"]) in (["set_config"], ["pg_catalog", "set_config"]):
                 return list(call["args"])
     return []
-
-
-def _column_type_oids(schema: pa.Schema) -> list[int]:
-    return [*map(oid_for_arrow_type, schema.types)]
-
-
-def _wire_types(schema: pa.Schema) -> list[int]:
-    """bpchar counts as text, whose formats it has: char(n) mixed with a parameter is described as text."""
-    return [TEXT.oid if oid == BPCHAR.oid else oid for oid in _column_type_oids(schema)]
-
-
-def _binary_format_flags(formats: Sequence[int], count: int) -> list[bool]:
-    """Returns whether each column is binary. A single format applies to all columns, and the default is text."""
-    if len(formats) <= 1:
-        return [any(formats)] * count
-    if len(formats) != count:
-        raise SqlError("08P01", f"received {len(formats)} formats for {count} columns")
-    return [bool(form) for form in formats]
-
-
-def _plan_binding(statement: Statement, forms: bytes) -> Binding:
-    count = len(statement.oids)
-    codes = wire.format_codes(forms)
-    if len(codes) > 1 and len(codes) != count:
-        raise SqlError("08P01", f"received {len(codes)} formats for {count} parameters")
-    text = _cast_parameters(statement, "${}")
-    shown = only_shown_parameters(postgres.parse(statement.text)) if BPCHAR.array in statement.oids else ()
-    described = enumerate(zip(statement.oids, _binary_format_flags(codes, count), strict=True), 1)
-    readers = [parameter_reader(oid, is_binary, number in shown) for number, (oid, is_binary) in described]
-    return Binding(forms, text, readers, bool(text) and _returns_rows(text))
-
-
-def _cast_parameters(statement: Statement, value: str) -> str:
-    """Returns the statement's text with each parameter cast to its declared type."""
-
-    def parameter(number: int) -> str:
-        oid = statement.oids[number - 1] if 0 < number <= len(statement.oids) else 0
-        kind, said = duckdb_cast_type(oid), value.format(number)
-        if value == "NULL":
-            kind = kind or (INET.name if oid == INET.oid else TEXT.duck)
-        return f"CAST({said} AS {kind})" if kind else said
-
-    changes = statement.oids if value == "NULL" else any(map(duckdb_cast_type, statement.oids))
-    return replace_parameters(statement.text, parameter) if changes else statement.text
