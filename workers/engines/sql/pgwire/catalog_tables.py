@@ -295,7 +295,7 @@ pg_tablespace_location(x) AS '';
 fact(variable, field) AS json_extract_string(getvariable(variable)::VARCHAR, '/' || field)::VARCHAR;
 pg_backend_pid() AS fact('connection', 'pid')::INTEGER;
 pg_blocking_pids(x) AS CASE WHEN x IS NOT NULL THEN coalesce(from_json(getvariable('blockers')::VARCHAR,
-  '"MAP(INTEGER, INTEGER[])"')[x::INTEGER], []) END;
+  '"MAP(INTEGER, INTEGER[])"')[x::INTEGER], []) END::INTEGER[];
 pg_is_in_recovery() AS fact('node', 'is_mirror')::BOOLEAN;
 pg_is_wal_replay_paused() AS false;
 pg_postmaster_start_time() AS to_timestamp(fact('node', 'started_ms')::DOUBLE / 1000);
