@@ -37,7 +37,8 @@ int nd_store_has_table_keys(nd_store *s, uint32_t vshard)
 
 nd_table_usage nd_store_table_usage(const nd_store *s, uint32_t vshard)
 {
-    return s->vs[vshard].size.lacks_tables ? (nd_table_usage){0} : s->vs[vshard].tables;
+    const nd_table_usage unknown = {0};
+    return s->vs[vshard].size.lacks_tables ? unknown : s->vs[vshard].tables;
 }
 
 uint64_t nd_store_table_bytes(const nd_store *s) { return s->table_bytes; }

@@ -8,9 +8,8 @@ import pytest
 
 from nodedb_node.errors import unreachable_error
 from workers import resp
-from workers.engines.sql.wire import PauseTransactions
 from workers.frontend.relay import RequestRelay
-from workers.sidecar.wire import Share
+from workers.sidecar.wire import PauseTransactions, Share
 
 NODES = (1, 2, 3, 4)
 

@@ -100,7 +100,8 @@ static void put_entry(nd_cmd *one, part *p, bool dumps)
         put_record(one, p);
     else if (cmd_lookup_no_touch(one, key, &row) == 1)
         nd_reply_raw(&p->records, "1", 1);
-    memcpy(p->records.buf + begun - 4, &(uint32_t){(uint32_t)(p->records.len - begun)}, 4);
+    const uint32_t len = (uint32_t)(p->records.len - begun);
+    memcpy(p->records.buf + begun - 4, &len, 4);
 }
 
 void cmd_records_put_entry(nd_cmd *c, const nd_arg *key, bool dumps, nd_reply *out)
