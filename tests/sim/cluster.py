@@ -18,6 +18,7 @@ from tests.sim.late_writes import LateWrites
 from tests.sim.machine import Machine
 from tests.sim.network import Network, Weather
 from tests.sim.process import Process, Request
+from tests.sim.programs import Jobs
 from tests.sim.spec import Spec
 from tests.sim.streams import Streams
 from tests.sim.world import World
@@ -50,7 +51,7 @@ class Cluster:
 
     def __init__(self, world: World, spec: Spec) -> None:
         self.world, self.spec = world, spec
-        self.checkers = Checkers()
+        self.checkers, self.jobs = Checkers(), Jobs()
         self.splits: dict[int, tuple[int, int, int]] = {}  # applied somewhere; by child: parent, index, first vShard
         self.wanted = 0  # the first vShard of the next child, once an operator has asked for one
         shape = spec.cluster

@@ -299,6 +299,8 @@ class Injector:
         if not process.alive:
             return False
         process.log.full = True
+        jobs = self.cluster.jobs
+        jobs.disk_full_until_us = max(jobs.disk_full_until_us, int(self.world.now_us) + for_us)
         self.world.after(for_us, self._emptied, process, process.life)
         return True
 

@@ -85,6 +85,17 @@ class Shares(NamedTuple):
     watches: float = 0.0  # beyond their usual share
 
 
+class Jobs:
+    """What all clients know of their jobs. As in Redis, a pipeline goes on after a full disk has refused a write."""
+
+    def __init__(self) -> None:
+        self.sent_us: dict[bytes, int] = {}  # those whose SET has no reply, or was refused for that reason
+        self.disk_full_until_us = -1
+
+    def may_lack_data(self, job: bytes) -> bool:
+        return job in self.sent_us and self.sent_us[job] <= self.disk_full_until_us
+
+
 class Programs:
     """The transactions of one client."""
 
@@ -96,10 +107,11 @@ class Programs:
         now_us: Callable[[], int],
         mark: Callable[[], str],
         moved: set[bytes],
+        jobs: Jobs | None = None,
     ) -> None:
         """mark: gives another one each time. moved: the elements that any client has got from a queue."""
         self.client, self.rng, self.shares, self._now_us, self._mark = client, rng, shares, now_us, mark
-        self._moved = moved
+        self._moved, self._jobs = moved, jobs or Jobs()
         self._leases: list[list[str]] = []  # sets of keys whose expiry times have yet to be compared
         self.keys, self.history = Keys([], []), list[Operation]()
 
@@ -215,12 +227,18 @@ class Programs:
         queue = beside(self.keys.lists[0], "jobs")
         if self.rng.random() < 0.3:
             job = beside(self.rng.choice(self.keys.lists[1:]), f"job-{self._mark()}")
-            how, _ = yield from outcome([("SET", job, "data"), ("LPUSH", queue, job)])
-            return how
+            self._jobs.sent_us[job.encode()] = self._now_us()
+            try:
+                stored, pushed = yield (commands := [("SET", job, "data"), ("LPUSH", queue, job)])
+            except ConnectionResetError:
+                return "unknown"
+            if not isinstance(stored, ErrorReply) or stored.kind != "NOSPACE":
+                del self._jobs.sent_us[job.encode()]
+            return classified(commands, pushed)
         how, newest = yield from outcome([("LINDEX", queue, 0)])
         if how == "done" and newest is not None:
             how, found = yield from outcome([("EXISTS", newest)])
-            if how == "done" and not found:
+            if how == "done" and not found and not self._jobs.may_lack_data(newest):
                 raise Violation(f"pipeline order: {newest} was pushed before its data was stored")
         return how
 

@@ -130,9 +130,8 @@ class Client:
         self.leaders_when_asked = set[tuple[int, int]]()
         shape = sessions.shape
         shares = Shares(shape.scripts, shape.renewals, shape.moves, shape.pipelines, shape.jobs, shape.watches)
-        self.programs = Programs(
-            number, self.world.rng, shares, lambda: int(self.world.now_us), sessions.mark, sessions.moved
-        )
+        shared = sessions.mark, sessions.moved, self.cluster.jobs
+        self.programs = Programs(number, self.world.rng, shares, lambda: int(self.world.now_us), *shared)
 
     def begin(self) -> None:
         """The next transaction."""
