@@ -41,6 +41,10 @@ class UserHistory(Struct, frozen=True, array_like=True):
     def last_number(self, key: bytes) -> int:
         return max(self.taken.get(key, {}).values(), default=0)
 
+    def last_digest(self, key: bytes) -> bytes:
+        taken = self.taken.get(key, {})
+        return max(taken, key=lambda digest: (taken[digest], digest), default=ABSENT)
+
     def merged_with(self, other: UserHistory) -> UserHistory:
         """Returns all that either history knows."""
         taken = dict(self.taken)
@@ -78,7 +82,7 @@ class FileEdit(Struct, frozen=True, array_like=True):
     record: bytes  # the user as the files describe it
     replaces: tuple[bytes, ...]  # the digests that this node had before
     known_number: int  # if the history has the digest with a higher number, another node was first
-    wall_ms: int = 0  # when the file was written; 0 for a removal
+    wall_ms: int = 0  # when the file was written
 
 
 class LocalUserState(Struct, frozen=True):
@@ -119,7 +123,7 @@ def note_files(state: LocalUserState, files: ConfiguredUsers, is_open: bool) -> 
         seen_at[key] = state.history.last_number(key)
         if _may_act(state, files, key, is_open):
             replaces = (*(pending[key].replaces if key in pending else ()), before)
-            entry = files.entries.get(key, FileEntry(ABSENT, b""))
+            entry = files.entries.get(key, FileEntry(ABSENT, b"", files.users_file_ms))
             number = state.seen_at.get(key, 0) if digest else seen_at[key]
             pending[key] = FileEdit(key, digest, entry.record, replaces, number, entry.wall_ms)
     # Rules go first, because they create the user.
@@ -141,7 +145,8 @@ def apply_edits(users: Mapping[bytes, bytes], history: UserHistory, edits: Itera
     edited, taken, changes = dict(users), {}, {}
     applied = tuple(edit for edit in edits if _is_due(edit, history))
     for edit in applied:
-        _apply_edit(edited, edit, is_new=ABSENT in edit.replaces or edit.key not in history.taken)
+        # A line that is new only on this node is an edit of the cluster's, unless this node has removed that.
+        _apply_edit(edited, edit, is_new=history.last_digest(edit.key) == ABSENT or ABSENT in edit.replaces[1:])
         taken[edit.key] = {edit.digest: history.last_number(edit.key) + 1}
         changes[edit.key] = LastChange(edit.wall_ms)
     return EditedUsers(edited, history.merged_with(UserHistory(taken, changes=changes)).with_names(edited), applied)
@@ -153,7 +158,7 @@ def _is_due(edit: FileEdit, history: UserHistory) -> bool:
     taken = history.taken.get(edit.key, {})
     if edit.digest not in taken:
         return True
-    last = max(taken, key=lambda digest: (taken[digest], digest))
+    last = history.last_digest(edit.key)
     if edit.digest == last or taken[edit.digest] > edit.known_number:
         return False
     # The entry has had this form before. Either the operator goes back to it, or this node's file is behind.

@@ -53,6 +53,7 @@ class ConfiguredUsers(Struct, frozen=True, array_like=True):
     keeps_users_file: bool = False  # that file is as before, so its entries are left out
     has_password_file: bool = False
     default_line_digest: bytes = b""  # of the passwords that users_file gives `default`, even if password_file wins
+    users_file_ms: int = 0  # when it last changed on this host
 
 
 class UsersUpdate(Struct, frozen=True, array_like=True):

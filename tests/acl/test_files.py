@@ -63,6 +63,8 @@ def test_new_rules_revive_and_enable_nobody_but_a_changed_switch_acts(cluster):
     for switch, is_enabled in ("on", False), ("off", False), ("on", True):
         cluster.start(users_file=f"user ann {switch} >one ~b\nuser bob {switch} >one ~b")
         assert user.decode(cluster.records[b"ann"]).enabled == is_enabled and b"bob" not in cluster.records
+    cluster.start(node=2, users_file="user bob on >one ~c")
+    assert b"bob" not in cluster.records, "the line is new only on that node"
 
 
 @pytest.mark.parametrize("other_line", ["", "user ann on >one"])
@@ -96,6 +98,9 @@ def test_a_file_that_is_older_than_a_command_does_not_undo_it(cluster, monkeypat
     start(5, password_file="five")
     start(4, node=2, password_file="four")
     assert cluster.has(b"default", b"five")
+    start(7, users_file="")
+    start(6, node=2, users_file="user ann on >six ~b")
+    assert b"ann" not in cluster.records
 
 
 def test_a_line_without_passwords_does_not_open_default(cluster):

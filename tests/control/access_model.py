@@ -36,6 +36,7 @@ class Edit(NamedTuple):
     old: object
     new: object
     is_certain: bool  # it must take effect, which one that a join or an old copy brings need not
+    written_ms: int
 
 
 def rights_at(node, name):
@@ -58,6 +59,9 @@ class Model:
         self.lines, self.password = {}, ""  # the newest files: (password, pattern) by user, and that of `default`
         self.entries = {}  # by node, what its files say now
         self.open_edits = defaultdict(list)  # by node, the edits that the cluster may lack
+        self.changed_ms = Counter()  # by user, the time of the latest command or edit
+        self.reset_ms = Counter()  # by user, the time of the latest acknowledged command that took its passwords
+        self.unlisted = set()  # the users whose line some node has seen removed
         self.taken = {}  # by a file's entry, the version of the users that surely has it
         self.certificates, self.invalid, self.keyless = [], set(), set()
         self.unshared = defaultdict(set)  # by node, its orders about certificates that the cluster may lack
@@ -164,12 +168,17 @@ class Model:
             taken_away -= {LOGIN}  # on a node without named users, the PostgreSQL port takes any name
         grants, had_edits = self.grants[name], any(self.open_edits.values())
 
+        now_ms = self.changed_ms[name] = next(self.numbers)
+        had_passwords = name in node.worker.users and node.worker.users[name].passwords
+
         def ended(is_done):
+            if is_done and had_passwords and (not words or words[0] == b"resetpass"):
+                self.reset_ms[name] = max(self.reset_ms[name], now_ms)
             if is_done and self.grants[name] == grants and not had_edits:
                 self._remove(name, taken_away)
 
         self.trace.append(f"  {name} {words}")
-        node.worker.change_user(name, words, ended)
+        node.worker.change_user(name, words, now_ms, ended)
         node.run()
 
     def _edit_newest_files(self):
@@ -193,10 +202,11 @@ class Model:
                 entries[name, "password"] = sha256(password)
                 text += f" >{password.decode()}"
             text += "\n"
-        node.files = {"users_file": text}
+        before, node.files = node.files, {"users_file": text}
         if self.password:
             entries[DEFAULT, "password"] = sha256(self.password)
             node.files["password_file"] = self.password.decode()
+        node.written_ms |= {file: next(self.numbers) for file, _ in sorted(node.files.items() - before.items())}
         self.entries[node] = entries
         self.trace.append(f"  files of {int(node.id, 16)}: {node.files}")
 
@@ -214,17 +224,23 @@ class Model:
             before = {key: right for key, right in now.items() if key != (DEFAULT, "password") or not is_open}
         for name, kind in before | now:
             old, new = before.get((name, kind)), now.get((name, kind))
-            if old != new and new not in self.taken:
-                self.open_edits[node].append(Edit(name, kind, old, new, node.knowledge.entries is not None))
-                if new and kind == "rules" and old not in self.taken:  # a new line creates a deleted user again
+            is_added_again = any(edit[:2] == (name, kind) and not edit.new for edit in self.open_edits[node])
+            if old != new and (new not in self.taken or is_added_again):
+                written_ms = node.written_ms["password_file" if (name, kind) == (DEFAULT, "password") else "users_file"]
+                self.changed_ms[name] = max(self.changed_ms[name], written_ms)
+                self.open_edits[node].append(Edit(name, kind, old, new, node.knowledge.entries is not None, written_ms))
+                if not new:
+                    self.unlisted.add(name)
+                elif kind == "rules" and (old not in self.taken or name in self.unlisted):  # a new line creates a user
                     self._grant(name, new, ON, LOGIN, now.get((name, "password")))
-                elif new:
+                elif kind == "rules" or written_ms > self.reset_ms[name]:  # an older file gives nothing back
                     self._grant(name, new)
         node.knowledge.entries = now
 
     def _close_edits(self, node):
         edits = self.open_edits.pop(node, [])
-        for name, kind, old, new, is_certain in edits:
+        for name, kind, old, new, is_certain, written_ms in edits:
+            is_certain &= not new or written_ms >= self.changed_ms[name]
             others = [edit for edit in edits if edit.name == name and edit[:4] != (name, kind, old, new)]
             if is_certain and all(edit.kind != kind for edit in others) and (new or (name, "gone")) not in self.taken:
                 self.taken[new or (name, "gone")] = self.log.newest(documents.USERS)

@@ -62,7 +62,8 @@ class Worker:
 
     bell = -1
 
-    def __init__(self, clients):
+    def __init__(self, clients, written_ms):
+        self.written_ms = written_ms
         self.clients, self.serves, self.version, self.had_named_users = clients, False, -1, False
         self.users = {}
         self.outbox, self.replacements = deque(), deque()
@@ -105,15 +106,16 @@ class Worker:
     def read_files(self, update):
         self.had_named_users = update.had_named_users
         if update.wants_files is not None:
-            configured = initial.read_configured_users(self.clients, update.wants_files, lambda _: QuickHasher())
+            with patch.object(initial, "_changed_ms", lambda path: self.written_ms[Path(path).name]):
+                configured = initial.read_configured_users(self.clients, update.wants_files, lambda _: QuickHasher())
             self.send(messages.FILES, configured)
 
-    def change_user(self, name, words, ended):
+    def change_user(self, name, words, wall_ms, ended):
         """Runs ACL SETUSER, or ACL DELUSER if there are no words."""
         changed = rules.apply_rules(self.users.get(name) or user.User(name), words, QuickHasher())
         puts, drops = ([(name, user.encode(changed))], []) if words else ([], [name])
         self._callbacks.append(ended)
-        self.send(messages.CHANGE, messages.ChangeUsers(self.version, puts, drops), len(self._callbacks))
+        self.send(messages.CHANGE, messages.ChangeUsers(self.version, puts, drops, wall_ms), len(self._callbacks))
 
     def find_user(self, name):
         return SimpleNamespace(user=self.users[name]) if name in self.users else None
@@ -146,7 +148,7 @@ class Node:
         self.log, self.id, self.folder = log, f"{number:040x}", folder / str(number)
         self.folder.mkdir()
         self.sealing, self.key = SealingKey.make(), SigningKey.make()
-        self.knowledge, self.files = Knowledge(entries={}), {}
+        self.knowledge, self.files, self.written_ms = Knowledge(entries={}), {}, {}
         self.worker, self.is_cut_off, self.is_mirror = None, False, False
         self._open()
 
@@ -160,7 +162,7 @@ class Node:
         for name, text in self.files.items():
             (self.folder / name).write_text(text)
         clients = ClientsSection(**{name: str(self.folder / name) for name in self.files})
-        self.worker = Worker(clients)
+        self.worker = Worker(clients, dict(self.written_ms))
         config = SimpleNamespace(clients=clients, ring=SimpleNamespace(overflow_bytes=0))
         cluster = "a member list" if self.knowledge.is_member else None
         boot = SimpleNamespace(config=config, cluster=cluster, cluster_id=CLUSTER, workers=1, bell_fds=[])

@@ -31,7 +31,7 @@ def read_configured_users(clients: ClientsSection, known_digest: bytes, hasher_f
     """Returns the files' entries. It is slow, because it hashes passwords, so it skips the users of a users_file that
     still has `known_digest`. Raises StartError."""
     password = read_password(clients)
-    entries, digest, is_known = {}, b"", False
+    entries, digest, is_known, changed_ms = {}, b"", False, 0
     if clients.users_file and known_digest and not os.path.exists(clients.users_file):
         log.warning("users_file is missing, and its users stay as they are", file=clients.users_file)
         digest, is_known = known_digest, True
@@ -47,7 +47,7 @@ def read_configured_users(clients: ClientsSection, known_digest: bytes, hasher_f
     if password:
         user = rules.apply_rules(default_user(), [b">" + password], hasher_for(DEFAULT))
         entries[PASSWORDS + DEFAULT] = replace(_passwords_entry(user), wall_ms=_changed_ms(clients.password_file))
-    return ConfiguredUsers(entries, digest, is_known, bool(password), default_line_digest)
+    return ConfiguredUsers(entries, digest, is_known, bool(password), default_line_digest, changed_ms)
 
 
 def read_password(clients: ClientsSection) -> bytes:
