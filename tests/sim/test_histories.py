@@ -196,6 +196,20 @@ def test_a_blocking_pop_waits_for_the_transaction_that_has_locked_its_list() -> 
             assert scene.replies(1) == [[jobs.encode(), b"a"]]
 
 
+def test_a_script_locks_what_it_reads_in_another_group_of_the_same_leader() -> None:
+    """Otherwise that key could be written, and the script's own key be read unchanged, before the script commits."""
+    spec = replace(SPEC, cluster=replace(SPEC.cluster, groups=2))
+    read, written = names("key", 2, 2)
+    with closing(Cluster(World(1), spec)) as cluster, closing(Scene(cluster, [read, written])) as scene:
+        if (leader := scene.until(lambda: cluster.leader(GROUP + 1))) is not scene.leader:
+            scene.hand_over(leader)
+        scene.step(10 * STEP_US)
+        with closing(Link(leader.address)) as client:
+            client.send(("EVAL", "return redis.call('set', ARGV[1], redis.call('exists', KEYS[1]))", 1, read, written))
+            leader.call()
+            scene.until(leader.stores[GROUP].locked)
+
+
 @contextmanager
 def scene_with_two_workers(*keys: str) -> Iterator[Scene]:
     """Each worker has one group."""

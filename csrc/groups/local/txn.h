@@ -8,7 +8,7 @@
  *
  * Atomicity: while none of this worker's groups is replicated, all parts are in one append, which reaches the disk
  * entirely or not at all and commits by doing so. Replicated groups commit independently, so a transaction over several
- * of them takes locks (coordinator.h). Until all nodes support that, it may write to only one group.
+ * of them takes locks (coordinator.h).
  *
  * Watched keys: the transaction sees the applied state at the time the append is assembled. The groups of its watched
  * keys have no writes in flight, and only other transactions precede it. If one of them may write a watched key,

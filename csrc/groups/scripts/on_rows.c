@@ -297,14 +297,12 @@ speculate_end speculate_try_read_only_script(nd_engine *e, const script_call *ca
 
 /* ---- a run for the log ---- */
 
-/* Whether the leader lease has expired on a group that the script read, other than the group whose commit the script
- * awaits. The script takes effect only at that commit, and by then a new leader may have changed the
- * values read. */
-static bool outlasted_a_lease(const nd_engine *e, const rows_run *t)
+/* Whether the script has read a replicated group other than the one whose commit it awaits. It takes effect only at that
+ * commit, and by then a write to the values read may have been answered. */
+static bool has_unprotected_reads(const nd_engine *e, const rows_run *t)
 {
     for (uint32_t i = 0; i < e->groups_n && e->shared_n && t->outcome.depends_on != ND_GROUPS_MAX; i++)
-        if (i != t->outcome.depends_on && group_set_contains(&t->outcome.touched, i) && e->groups[i].shared &&
-            !holds_leader_lease(&e->groups[i]))
+        if (i != t->outcome.depends_on && group_set_contains(&t->outcome.touched, i) && e->groups[i].shared)
             return true;
     return false;
 }
@@ -360,8 +358,7 @@ rows_outcome speculate_run_script(nd_engine *e, const txn_append *a, const txn *
     if (t.outcome.end == SPECULATE_RAN && (!fits || !find_commit_dependency(e, &t))) {
         undo_run(e, &t, mark);
         t.outcome.end = SPECULATE_WAITS;
-        /* If the run outlasted a leader lease, a local retry would too. Run the script under locks instead. */
-    } else if (t.outcome.end == SPECULATE_RAN && outlasted_a_lease(e, &t)) {
+    } else if (t.outcome.end == SPECULATE_RAN && has_unprotected_reads(e, &t)) { /* it must run under locks */
         undo_run(e, &t, mark);
         t.outcome.end = SPECULATE_APART;
         results->missing.len = 0;
