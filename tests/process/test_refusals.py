@@ -210,6 +210,7 @@ def test_the_time_limit_and_a_damaged_key_change_nothing(tmp_path: Path) -> None
     unpack("data-v4-damaged", tmp_path)
     settings = {"clients.deadline_ms": 120_000, "clients.script_ms_max": 50}
     with Node(tmp_path, settings, workers=2) as node, RawConnection(node.start().port) as link:
+        link.run(b"CLIENT", b"ORDER", b"SLOT")  # strict order would end the connection at the halted group
         fill(link)
         finds_the_damage = script(ONE_WORKER, [(b"LPOP", ONE_WORKER.first), (b"SMEMBERS", DAMAGED)], "pcall")
         assert_nothing(link, ONE_WORKER, [finds_the_damage], b"damaged key")

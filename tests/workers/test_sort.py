@@ -17,7 +17,7 @@ def test_fields_are_fetched_until_a_client_may_not_be_owed_more() -> None:
         replies = {b"type": b"+list\r\n", b"lrange": resp.encode([b"%d" % n for n in range(5000)], 2)}
         return replies.get(argv[0]) or resp.bulk(bytes(10_000))
 
-    ctx = SimpleNamespace(db=0, groups=2, workers=2, resp=2, output_bytes_max=1 << 20, call=call)
+    ctx = SimpleNamespace(db=0, groups=2, workers=2, resp=2, output_bytes_max=1 << 20, call=call, shared_port=False)
     with pytest.raises(resp.ReplyError, match="output_bytes_max"):
         asyncio.run(sort.sort(ctx, [b"SORT", b"ids", b"BY", b"nosort", b"GET", b"document:*->text"]))
     assert asked.count(b"hget") < 500

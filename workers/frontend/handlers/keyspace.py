@@ -108,8 +108,10 @@ def shows_one_moment(ctx: HandlerContext) -> bool:
 
 async def read_between_transactions(ctx: HandlerContext, query: Callable[[], Awaitable[T]]) -> T:
     """Runs a query of several groups, perhaps more than once, so that it sees no distributed transaction in part."""
+    if not ctx.shared_port:
+        return await query()
     moments = ctx.snapshots.moments
-    return await (moments.patiently(partial(moments.read, query)) if ctx.shared_port else query())
+    return await moments.patiently(partial(moments.read, query))
 
 
 async def dbsize(ctx: HandlerContext, argv: list[bytes]) -> bytes:
