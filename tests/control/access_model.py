@@ -61,7 +61,7 @@ class Model:
         self.open_edits = defaultdict(list)  # by node, the edits that the cluster may lack
         self.changed_ms = Counter()  # by user, the time of the latest command or edit
         self.reset_ms = Counter()  # by user, the time of the latest acknowledged command that took its passwords
-        self.unlisted = set()  # the users whose line some node has seen removed
+        self.unlisted = set()  # the users whose line has once been removed
         self.taken = {}  # by a file's entry, the version of the users that surely has it
         self.certificates, self.invalid, self.keyless = [], set(), set()
         self.unshared = defaultdict(set)  # by node, its orders about certificates that the cluster may lack
@@ -190,6 +190,7 @@ class Model:
             self.lines[name] = password, pattern
         elif chance < 0.4:
             del self.lines[name]
+            self.unlisted.add(name)
         else:
             self.lines[name] = self.rng.choice([(password, self.lines[name][1]), (self.lines[name][0], pattern)])
 
@@ -229,11 +230,9 @@ class Model:
                 written_ms = node.written_ms["password_file" if (name, kind) == (DEFAULT, "password") else "users_file"]
                 self.changed_ms[name] = max(self.changed_ms[name], written_ms)
                 self.open_edits[node].append(Edit(name, kind, old, new, node.knowledge.entries is not None, written_ms))
-                if not new:
-                    self.unlisted.add(name)
-                elif kind == "rules" and (old not in self.taken or name in self.unlisted):  # a new line creates a user
+                if new and kind == "rules" and (old not in self.taken or name in self.unlisted):  # it may be a new line
                     self._grant(name, new, ON, LOGIN, now.get((name, "password")))
-                elif kind == "rules" or written_ms > self.reset_ms[name]:  # an older file gives nothing back
+                elif new and (kind == "rules" or written_ms > self.reset_ms[name]):  # an older file gives nothing back
                     self._grant(name, new)
         node.knowledge.entries = now
 
