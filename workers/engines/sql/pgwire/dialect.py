@@ -12,10 +12,10 @@ import msgspec
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.kinds import classify
 from workers.engines.sql.parse.postgres import Statement, Tree, deparse, find_nodes, name_parts, parse, walk_nodes
 from workers.engines.sql.parse.scanner import cached_by_text, identifiers_in_text
 from workers.engines.sql.parse.stored_expressions import STATEFUL
-from workers.engines.sql.parse.with_writes import write_verb
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, MACROS
 from workers.engines.sql.rewrite.rules import LIKE
 from workers.engines.sql.values.types import BY_OID
@@ -44,7 +44,7 @@ def is_catalog_name(name: str) -> bool:
 @cached_by_text
 def may_query_catalog(text: str) -> bool:
     """Whether a statement may be a query on the catalog, or on no table at all."""
-    if (statement := parse(text)).verb not in ("SELECT", "WITH", "(", "VALUES") or write_verb(statement):
+    if not classify(statement := parse(text)).is_query or statement.verb in ("TABLE", "FROM"):
         return False
     sources, small = statement.tree.get("SelectStmt", {}).get("fromClause"), text.lower()
     if sources and "pg_" not in small and "information_schema" not in small:

@@ -11,24 +11,18 @@ from msgspec import Struct
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.dml import has_returning
-from workers.engines.sql.parse.scanner import (
-    cached_by_text,
-)
+from workers.engines.sql.parse.kinds import kind_of
+from workers.engines.sql.parse.scanner import cached_by_text
 from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.cursors import Portal
 from workers.engines.sql.pgwire.parameter_types import only_shown_parameters
-from workers.engines.sql.pgwire.statements import (
-    first_word,
-    replace_parameters,
-)
-from workers.engines.sql.session.session import READS
+from workers.engines.sql.pgwire.statements import replace_parameters
 from workers.engines.sql.values.parameters import parameter_reader
 from workers.engines.sql.values.types import BPCHAR, INET, TEXT, duckdb_cast_type, oid_for_arrow_type
 
 STATEMENTS_MIN = 1_000  # so many can always be prepared, and further ones while all fit into PREPARED_BYTES_MAX
 PREPARED_BYTES_MAX = 16 << 20
 STATEMENT_OVERHEAD_BYTES = 2048
-ANSWERS = {"show", "fetch", "check", *map(str.lower, READS)}  # statements that give rows
 
 
 class Binding(Struct):
@@ -80,7 +74,7 @@ def check_room_to_prepare(prepared: Collection[Statement], text: str) -> None:
 
 @cached_by_text
 def returns_rows(text: str) -> bool:
-    return first_word(text) in ANSWERS or has_returning(text)
+    return kind_of(text).gives_rows or has_returning(text)
 
 
 def column_type_oids(schema: pa.Schema) -> list[int]:

@@ -15,18 +15,13 @@ from typing import Any, TypeVar
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.around_queries import Copy, parse_copy, parse_declare, parse_fetch
+from workers.engines.sql.parse.kinds import Kind, classify, executed_statement, kind_of, set_config_arguments
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.postgres import Tree
-from workers.engines.sql.parse.scanner import (
-    DEFINING,
-    QUERY_STARTS,
-    STATEMENT_BYTES_MAX,
-    WRITES,
-    cached_by_text,
-    quote_identifier,
-)
+from workers.engines.sql.parse.scanner import STATEMENT_BYTES_MAX, quote_identifier
 from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.constants import check_constants
 from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer, CopyOutEncoder, Row
@@ -65,12 +60,10 @@ from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.pgwire.signals import IN_CURSOR, SignalQuery
 from workers.engines.sql.pgwire.statements import (
     count_parameters,
-    first_word,
     parse_execute_arguments,
     parse_prepare,
     split_statements,
 )
-from workers.engines.sql.session.explain import executed_text
 from workers.engines.sql.session.known_settings import ROLE_SETTINGS
 from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
@@ -79,6 +72,7 @@ from workers.engines.sql.values.parameters import may_need_conversion, read_para
 
 T = TypeVar("T")
 Talk = Generator[Request, Any, T]
+Values = list[str | None] | tuple[()]  # of a statement's parameters
 PORTALS_MAX = 100
 DESCRIPTIONS_MAX = 64
 SMALL_COPY_BATCHES = 10
@@ -88,8 +82,6 @@ IDLE_STATES = {"I": "idle", "T": "idle in transaction", "E": "idle in transactio
 AWAIT_INPUT = AwaitInput()
 CONNECTION_CHECKS = "", "select 1", "-- ping"  # what pools send before they hand a connection out
 UNSENT_BYTES = 1 << 16  # rows are buffered up to this size before a flush
-WRITING = {"copy", "truncate", *map(str.lower, WRITES)}
-CHANGING = {*WRITING, *map(str.lower, DEFINING)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -383,7 +375,7 @@ class Protocol:
         statements = split_statements(text)
         if len(statements) > 1:
             raise SqlError("42601", "cannot insert multiple commands into a prepared statement")
-        if first_word(text := "".join(statements)) == "execute":
+        if kind_of(text := "".join(statements)) is Kind.EXECUTE:
             raise SqlError("0A000", "EXECUTE works only in a simple query", "bind the statement itself")
         oids += [0] * (count_parameters(text) - len(oids))
         self._statements[name] = Statement(text, oids)
@@ -439,7 +431,7 @@ class Protocol:
         if not returns_rows(bound.text):
             self.written.append(wire.NO_ROWS)
             return
-        if not self._buffer.startswith(b"E") and bound.portal is None and first_word(bound.text) in WRITING:
+        if not self._buffer.startswith(b"E") and bound.portal is None and kind_of(bound.text).writes_rows:
             schema = yield Describe(cast_parameters(bound.statement, "NULL"))  # only Execute may write
             self._send_description(schema, bound.formats)
             return
@@ -461,10 +453,10 @@ class Protocol:
     def _result_schema(self, statement: Statement) -> Talk[pa.Schema | None]:
         if not returns_rows(statement.text):
             return None
-        if first_word(statement.text) == "fetch":  # describing must not move the cursor
+        if (kind := kind_of(statement.text)) is Kind.FETCH:  # describing must not move the cursor
             rows_ = self._cursors.find(parse_fetch(postgres.parse(statement.text))[0]).table
             return None if rows_ is None else rows_.schema
-        if first_word(statement.text) == "show":
+        if kind is Kind.SHOW:
             table = (yield from self._run_statement(statement.text, ())).table
             return None if table is None else table.schema
         return (yield Describe(cast_parameters(statement, "NULL")))
@@ -489,7 +481,7 @@ class Protocol:
         if not bound.text:
             self.written.append(wire.EMPTY)
             return
-        while not self._buffer and first_word(bound.text) in CHANGING:  # a Sync or a Flush must follow
+        while not self._buffer and kind_of(bound.text).changes:  # a Sync or a Flush must follow
             yield AwaitInput()
         self._alone = self._buffer[:1] == b"S"
         portal = bound.portal or (yield from self._run_bound_statement_once(bound))
@@ -524,105 +516,85 @@ class Protocol:
         tag = f"SELECT {part.num_rows}" if portal.tag.startswith("SELECT") else portal.tag
         self.written.append(wire.command_complete(tag))
 
-    def _run_statement(
-        self, text: str, values: list[str | None] | tuple[()], bound: BoundStatement | None = None
-    ) -> Talk[Portal]:
-        """Runs one statement, and tells the client which settings it has changed."""
+    def _run_statement(self, text: str, values: Values, bound: BoundStatement | None = None) -> Talk[Portal]:
+        """Runs a statement that concerns the connection, or passes it to the session."""
         self.transaction_began_s = self.transaction_began_s or self.query_began_s
         for setting in self.settings.constant_settings:
             check_constants(setting, text, values)
-        if self._state != "E" and _is_query_or_write(text):
-            return (yield from self._run_in_session(text, values, bound))
-        portal = yield from self._dispatch_statement(text, values)
-        self._report_settings()
-        return portal
-
-    def _dispatch_statement(self, text: str, values: list[str | None] | tuple[()]) -> Talk[Portal]:
-        """Runs statements that concern the connection, and passes the others to the session."""
-        statement, first = postgres.parse(text), first_word(text)
-        if self._state == "E" and first not in ("rollback", "abort", "commit", "end"):
+        kind = classify(statement := postgres.parse(text))
+        if self._state == "E" and kind is not Kind.END:
             raise SqlError(
                 "25P02", "current transaction is aborted, commands ignored until end of transaction block", "ROLLBACK"
             )
-        match first:
-            case "begin" | "start":
-                self.settings.begin_transaction(statement.fields.get("options", []))
-                self._state = "T"
-                return Portal("BEGIN" if first == "begin" else "START TRANSACTION")
-            case "commit" | "end" | "rollback" | "abort":
-                return (yield from self._commit_or_roll_back(first, statement.fields))
-            case "savepoint":
-                self.settings.add_savepoint(statement.fields["savepoint_name"], self._writes)
-                return Portal("SAVEPOINT")
-            case "release":
-                self.settings.release_savepoint(statement.fields["savepoint_name"], False)
-                self._cursors.release_savepoints(self.settings.savepoint_count)
-                return Portal("RELEASE")
-            case "unlisten":
-                return Portal("UNLISTEN")
-            case "set" if statement.kind == "ConstraintsSetStmt":
-                return (yield from self._run_in_session(text, values))
-            case "set" | "reset":
-                if self.settings.set(statement.fields) and self._state == "I" and self._alone:
-                    self._send_warning("SET LOCAL and SET TRANSACTION can only be used in transaction blocks")
-                return Portal(statement.verb)
-            case "select" if call := _parse_set_config_call(text):
-                return self._set_config(call, values)
-            case "discard":
-                return (yield from self._run_discard_statement(statement.fields["target"].removeprefix("DISCARD_")))
-            case "show":
-                name = statement.fields["name"]
-                if name.lower() in (*ROLE_SETTINGS, "all"):
-                    self.settings.is_mirror = yield AskIsMirror()
-                return (
-                    self._run_show_statement(name)
-                    if self.settings.has_setting(name)
-                    else (yield from self._run_in_session(text, values))
-                )
-            case "prepare" if statement.kind == "PrepareStmt":
-                self._prepare_statement(*parse_prepare(statement))
-                return Portal("PREPARE")
-            case "execute":
-                prepared = self._find_statement(statement.fields["name"])
-                return (
-                    yield from self._run_statement(
-                        cast_parameters(prepared, "${}"), parse_execute_arguments(statement, len(prepared.oids))
-                    )
-                )
-            case "deallocate":
-                return self._run_deallocate_statement(statement.fields.get("name"))
-            case "declare":
-                return (yield from self._declare_cursor(*parse_declare(statement), values))
-            case "fetch" | "move":
-                return self._cursors.fetch(statement)
-            case "close":
-                self._cursors.close(statement.fields.get("portalname"))
-                return Portal("CLOSE CURSOR")
-            case "lock" if self._state == "I" and self._alone:
-                raise SqlError("25P01", "LOCK TABLE can only be used in transaction blocks")
-            case "copy":
-                return (yield from self._run_copy_statement(text))
-            case _:
-                return (yield from self._run_in_session(text, values))
+        if (handler := CONNECTION_HANDLERS.get(kind)) is None:
+            return (yield from self._run_in_session(statement, values, None if kind is Kind.EXPLAIN else bound))
+        outcome = handler(self, statement, values)
+        portal = outcome if isinstance(outcome, Portal) else (yield from outcome)
+        self._report_settings()
+        return portal
 
-    def _declare_cursor(self, name: str, query: str, holds: bool, values: list[str | None] | tuple[()]) -> Talk[Portal]:
-        if first_word(query).upper() not in QUERY_STARTS:
-            raise SqlError("42601", "a cursor needs a query")
-        if SignalQuery(query).calls:
-            raise SqlError(*IN_CURSOR)
-        portal = yield from self._run_in_session(query, values)
-        self._cursors.open(name, portal, holds or self._is_own_transaction, self.settings.savepoint_count)
-        return Portal("DECLARE CURSOR")
+    # ---- statements ----
 
-    def _run_deallocate_statement(self, name: str | None) -> Portal:
-        if name is None:
+    def _begin(self, statement: postgres.Statement, _: Values) -> Portal:
+        self.settings.begin_transaction(statement.fields.get("options", []))
+        self._state = "T"
+        return Portal("BEGIN" if statement.verb == "BEGIN" else "START TRANSACTION")
+
+    def _add_savepoint(self, statement: postgres.Statement, _: Values) -> Portal:
+        self.settings.add_savepoint(statement.fields["savepoint_name"], self._writes)
+        return Portal("SAVEPOINT")
+
+    def _release_savepoint(self, statement: postgres.Statement, _: Values) -> Portal:
+        self.settings.release_savepoint(statement.fields["savepoint_name"], False)
+        self._cursors.release_savepoints(self.settings.savepoint_count)
+        return Portal("RELEASE")
+
+    def _set(self, statement: postgres.Statement, _: Values) -> Portal:
+        if self.settings.set(statement.fields) and self._state == "I" and self._alone:
+            self._send_warning("SET LOCAL and SET TRANSACTION can only be used in transaction blocks")
+        return Portal(statement.verb)
+
+    def _lock_tables(self, statement: postgres.Statement, values: Values) -> Talk[Portal]:
+        if self._state == "I" and self._alone:
+            raise SqlError("25P01", "LOCK TABLE can only be used in transaction blocks")
+        self._deferring = True  # a failed LOCK may hold some locks
+        return (yield from self._run_in_session(statement, values))
+
+    def _prepare(self, statement: postgres.Statement, _: Values) -> Portal:
+        self._prepare_statement(*parse_prepare(statement))
+        return Portal("PREPARE")
+
+    def _execute(self, statement: postgres.Statement, _: Values) -> Talk[Portal]:
+        prepared = self._find_statement(statement.fields["name"])
+        arguments = parse_execute_arguments(statement, len(prepared.oids))
+        return (yield from self._run_statement(cast_parameters(prepared, "${}"), arguments))
+
+    def _deallocate(self, statement: postgres.Statement, _: Values) -> Portal:
+        if (name := statement.fields.get("name")) is None:
             self._statements.clear()
         elif self._statements.pop(name, None) is None:
             raise SqlError("26000", f'prepared statement "{name}" does not exist')
         return Portal("DEALLOCATE" + " ALL" * (name is None))
 
-    def _run_discard_statement(self, target: str) -> Talk[Portal]:
-        if target == "ALL":
+    def _declare_cursor(self, statement: postgres.Statement, values: Values) -> Talk[Portal]:
+        name, query, holds = parse_declare(statement)
+        if not kind_of(query).is_query:
+            raise SqlError("42601", "a cursor needs a query")
+        if SignalQuery(query).calls:
+            raise SqlError(*IN_CURSOR)
+        portal = yield from self._run_in_session(postgres.parse(query), values)
+        self._cursors.open(name, portal, holds or self._is_own_transaction, self.settings.savepoint_count)
+        return Portal("DECLARE CURSOR")
+
+    def _fetch(self, statement: postgres.Statement, _: Values) -> Portal:
+        return self._cursors.fetch(statement)
+
+    def _close_cursor(self, statement: postgres.Statement, _: Values) -> Portal:
+        self._cursors.close(statement.fields.get("portalname"))
+        return Portal("CLOSE CURSOR")
+
+    def _discard(self, statement: postgres.Statement, _: Values) -> Talk[Portal]:
+        if (target := statement.fields["target"].removeprefix("DISCARD_")) == "ALL":
             if self._state != "I":
                 raise SqlError("25001", "DISCARD ALL cannot run inside a transaction block")
             self._statements.clear()
@@ -635,18 +607,17 @@ class Protocol:
 
     def _run_in_session(
         self,
-        text: str,
-        values: list[str | None] | tuple[()],
+        statement: postgres.Statement,
+        values: Values,
         bound: BoundStatement | None = None,
         encode_rows: EncodeRows | None = None,
     ) -> Talk[Portal]:
-        settings, first = self.settings, first_word(text)
+        settings, text = self.settings, statement.text
         settings.mark_query_started()
         mode, isolation = CommitMode.READ_ONLY, settings.isolation
-        if _needs_commit(text):
+        if _needs_commit(statement):
             mode = self._next_commit_mode()
-        # A failed LOCK may hold some locks.
-        if first == "lock" or (isolation is not Isolation.READ_COMMITTED and first not in CHANGING):
+        if isolation is not Isolation.READ_COMMITTED and not classify(statement).changes:
             self._deferring = True
         check_result = partial(self._check_result, bound)
         answer = yield RunStatement(text, values, settings.timeout_ms, mode, isolation, check_result, encode_rows)
@@ -678,10 +649,10 @@ class Protocol:
         self._deferring = not self._is_own_transaction
         return CommitMode.DEFERRED if self._deferring else CommitMode.AT_ONCE
 
-    def _run_copy_statement(self, text: str) -> Talk[Portal]:
-        copy = parse_copy(postgres.parse(text))
+    def _copy(self, statement: postgres.Statement, _: Values) -> Talk[Portal]:
+        copy = parse_copy(statement)
         if copy.table and not copy.columns and (implied := (yield ListCopiedColumns(copy.table))):
-            copy = parse_copy(postgres.parse(text), implied)
+            copy = parse_copy(statement, implied)
         form = CopyFormat(copy.options)
         if copy.incoming:
             self.settings.mark_query_started()
@@ -692,10 +663,10 @@ class Protocol:
             oids = column_type_oids((yield Describe(copy.query)))
             self.written.append(wire.copy_response(b"G", len(oids), form.is_binary))
             return Portal(f"COPY {(yield from self._copy_in(copy, CopyInBuffer(form, oids), form))}")
-        if first_word(copy.query).upper() not in QUERY_STARTS:
+        if not classify(query := postgres.parse(copy.query)).is_query:
             raise SqlError("42601", "COPY needs a table or a query")
         encoder = CopyOutEncoder(form, self.settings.check_output_formats)
-        remaining = (yield from self._run_in_session(copy.query, (), encode_rows=encoder.encode)).table
+        remaining = (yield from self._run_in_session(query, (), encode_rows=encoder.encode)).table
         assert remaining is not None, "a query gave no rows"
         for messages in encoder.encode(remaining):
             self.written.append(messages)
@@ -749,8 +720,8 @@ class Protocol:
             bodies.append(message[1])
         return b"".join(bodies)
 
-    def _commit_or_roll_back(self, first: str, fields: Tree) -> Talk[Portal]:
-        if fields["kind"].endswith("PREPARED"):
+    def _commit_or_roll_back(self, statement: postgres.Statement, _: Values) -> Talk[Portal]:
+        if (fields := statement.fields)["kind"].endswith("PREPARED"):
             raise SqlError("0A000", "prepared transactions are not supported")
         if "chain" in fields:
             raise SqlError("0A000", "AND CHAIN is not supported", "send BEGIN again")
@@ -761,12 +732,12 @@ class Protocol:
                 yield Rewind(self._writes)
             self._state = "T"
             return Portal("ROLLBACK")
-        commits, self._state = first in ("commit", "end") and self._state != "E", "I"
+        commits, self._state = statement.verb in ("COMMIT", "END") and self._state != "E", "I"
         self._bound.clear()
         yield from self._end_transaction(commits)
         return Portal("COMMIT" if commits else "ROLLBACK")
 
-    def _set_config(self, arguments: list[Tree], values: Sequence[str | None]) -> Portal:
+    def _set_config(self, statement: postgres.Statement, values: Values) -> Portal:
         def argument_text(node: Tree) -> str:
             if "A_Const" in node:
                 return postgres.constant_kind_and_text(node["A_Const"])[1] or ""
@@ -774,16 +745,42 @@ class Protocol:
                 raise SqlError("42P02", f"there is no parameter ${number}")
             return values[number - 1] or ""
 
-        name, value, local = map(argument_text, arguments)
+        name, value, local = map(argument_text, set_config_arguments(statement))
         self.settings.put(name, value, local == "true")
         return Portal("SELECT 1", pa.table({"set_config": [value]}))
 
-    def _run_show_statement(self, name: str) -> Portal:
+    def _show(self, statement: postgres.Statement, values: Values) -> Talk[Portal]:
+        if (name := statement.fields["name"]).lower() in (*ROLE_SETTINGS, "all"):
+            self.settings.is_mirror = yield AskIsMirror()
+        if not self.settings.has_setting(name):
+            return (yield from self._run_in_session(statement, values))
         if name.lower() == "all":
             settings = self.settings.all()
-            names, values = list(settings), list(settings.values())
-            return Portal("SHOW", pa.table({"name": names, "setting": values, "description": [""] * len(names)}))
+            names, texts = list(settings), list(settings.values())
+            return Portal("SHOW", pa.table({"name": names, "setting": texts, "description": [""] * len(names)}))
         return Portal("SHOW", pa.table({name: [self.settings.get(name)]}))
+
+
+CONNECTION_HANDLERS: dict[Kind, Callable[[Protocol, postgres.Statement, Values], Portal | Talk[Portal]]] = {
+    Kind.BEGIN: Protocol._begin,
+    Kind.END: Protocol._commit_or_roll_back,
+    Kind.SAVEPOINT: Protocol._add_savepoint,
+    Kind.RELEASE: Protocol._release_savepoint,
+    Kind.LOCK: Protocol._lock_tables,
+    Kind.SET: Protocol._set,
+    Kind.SET_CONFIG: Protocol._set_config,
+    Kind.SHOW: Protocol._show,
+    Kind.DISCARD: Protocol._discard,
+    Kind.PREPARE: Protocol._prepare,
+    Kind.EXECUTE: Protocol._execute,
+    Kind.DEALLOCATE: Protocol._deallocate,
+    Kind.DECLARE: Protocol._declare_cursor,
+    Kind.FETCH: Protocol._fetch,
+    Kind.MOVE: Protocol._fetch,
+    Kind.CLOSE: Protocol._close_cursor,
+    Kind.COPY: Protocol._copy,
+    Kind.UNLISTEN: lambda *_: Portal("UNLISTEN"),
+}
 
 
 def _check_length(text: str) -> str:
@@ -792,24 +789,7 @@ def _check_length(text: str) -> str:
     return text
 
 
-@cached_by_text
-def _is_query_or_write(text: str) -> bool:
-    """Whether the statement concerns only the session, and no state of the connection."""
-    return first_word(text).upper() in ("SELECT", *WRITES) and not _parse_set_config_call(text)
-
-
-@cached_by_text
-def _needs_commit(text: str) -> bool:
-    text = executed_text(text)
-    return (first := first_word(text)) in CHANGING or first == "set" or has_locking_clause(postgres.parse(text))
-
-
-def _parse_set_config_call(text: str) -> list[Tree]:
-    """The arguments of a query that only calls set_config, as Django does to set the time zone."""
-    query = postgres.parse(text).tree.get("SelectStmt", {})
-    match query.keys() == {"targetList", "limitOption", "op"} and query["targetList"]:
-        case [{"ResTarget": {"val": {"FuncCall": {"args": [_, _, {"A_Const": {"boolval": _}}]} as call}} as item}]:
-            is_plain = "name" not in item and all("A_Const" in one or "ParamRef" in one for one in call["args"])
-            if is_plain and postgres.name_parts(call["funcname"]) in (["set_config"], ["pg_catalog", "set_config"]):
-                return list(call["args"])
-    return []
+@cached_on_argument
+def _needs_commit(statement: postgres.Statement) -> bool:
+    kind = classify(executed := executed_statement(statement))
+    return kind.changes or kind is Kind.SET_CONSTRAINTS or has_locking_clause(executed)

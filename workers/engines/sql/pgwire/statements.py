@@ -6,13 +6,11 @@ from collections.abc import Callable
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
-from workers.engines.sql.parse.scanner import QUERY_STARTS, WRITES, Edit, apply_edits, cached_by_text, tokens
-from workers.engines.sql.parse.with_writes import write_verb
+from workers.engines.sql.parse.kinds import classify
+from workers.engines.sql.parse.scanner import Edit, apply_edits, tokens
 from workers.engines.sql.pgwire.parameter_types import oid_of_name
 
 PARAMETERS_MAX = 65_535
-EXTENDED = {*QUERY_STARTS, *WRITES, "DESCRIBE", "SUMMARIZE", "EXPLAIN", "CREATE", "ALTER", "CHECK"}
-EXTENDED |= {"COPY", "DECLARE", "FETCH", "MOVE"}
 
 
 def split_statements(text: str) -> list[str]:
@@ -20,16 +18,9 @@ def split_statements(text: str) -> list[str]:
     extends the grammar of its kind."""
     found = postgres.split_statements(text)
     for statement in found:
-        if statement.verb not in EXTENDED:
+        if not classify(statement).is_extended:
             statement.raise_if_unparsed()
     return [statement.text for statement in found]
-
-
-@cached_by_text
-def first_word(text: str) -> str:
-    """The first token in lower case, or empty. For WITH, it is that of a write in the statement."""
-    statement = postgres.parse(text)
-    return (write_verb(statement) or statement.verb).lower()
 
 
 def replace_parameters(text: str, parameter: Callable[[int], str]) -> str:

@@ -15,9 +15,9 @@ from workers.engines.sql.database import NotInMemory
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import dml, postgres
 from workers.engines.sql.parse.duckdb_text import is_only_planned, split_explain
+from workers.engines.sql.parse.kinds import Kind, classify
 from workers.engines.sql.parse.locking import has_locking_clause, split_locking_clauses
 from workers.engines.sql.parse.scanner import QUERY_STARTS, WRITES, identifiers_in_text
-from workers.engines.sql.parse.with_writes import write_verb
 from workers.engines.sql.plan.statements import Setbacks
 from workers.engines.sql.plan.subqueries import locking_subquery
 from workers.engines.sql.session.queries import Queries
@@ -28,12 +28,6 @@ from workers.engines.sql.write.writes import QueryScope
 
 COLUMNS = pa.schema([("explain_key", pa.string()), ("explain_value", pa.string())])
 OWN_WORDS = {"explain", "analyze", "analyse", "true", "on"}  # other options are those of duckdb's plans
-
-
-def executed_text(text: str) -> str:
-    """The statement without a leading EXPLAIN ANALYZE."""
-    prefix, inner = split_explain(text)
-    return inner.lstrip() if prefix and not is_only_planned(postgres.parse(text)) else text
 
 
 class _QueryExplained(Exception):
@@ -54,7 +48,7 @@ class Explain:
     ) -> pa.Table:
         prefix, text = split_explain(explain.text)
         statement = postgres.parse(text)
-        is_write = statement.verb in WRITES or bool(write_verb(statement))
+        is_write = classify(statement) in (Kind.WRITE, Kind.WITH_WRITES)
         has_options = not identifiers_in_text(prefix) <= OWN_WORDS
         if not is_write and statement.verb not in (*QUERY_STARTS, "DESCRIBE", "SUMMARIZE", "PIVOT", "UNPIVOT"):
             raise SqlError("0A000" if statement.tree else "42601", "EXPLAIN needs a query, INSERT, UPDATE or DELETE")
@@ -81,7 +75,7 @@ class Explain:
         return pa.table([*zip(*dict.fromkeys(explanation.rows), strict=True)], schema=COLUMNS)
 
     async def _find_rows(self, statement: postgres.Statement, explanation: Explanation) -> None:
-        if write_verb(statement):
+        if classify(statement) is Kind.WITH_WRITES:
             raise SqlError("0A000", "EXPLAIN of a write with WITH needs ANALYZE", "its parts depend on each other")
         state = self._state
         may_compile = not (state.transaction.is_isolated and has_locking_clause(statement))

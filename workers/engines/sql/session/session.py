@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import pyarrow as pa
 from msgspec import msgpack, structs
@@ -17,10 +17,9 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
 from workers.engines.sql.parse import dml, owned_ddl, postgres
+from workers.engines.sql.parse.kinds import Kind, classify, executed_statement
 from workers.engines.sql.parse.locking import has_locking_clause
-from workers.engines.sql.parse.scanner import DEFINING, WRITES, identifiers_in_text
-from workers.engines.sql.parse.with_writes import write_verb
-from workers.engines.sql.plan.selects import queried_tables
+from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.plan.statements import Setbacks
 from workers.engines.sql.plan.subqueries import locking_subquery
 from workers.engines.sql.read.lock_statement import lock_tables
@@ -53,9 +52,6 @@ TRANSACTIONS = {  # command tags; the caller tracks the transaction and sets the
     "BEGIN": "BEGIN", "START": "START TRANSACTION", "COMMIT": "COMMIT", "END": "COMMIT", "ROLLBACK": "ROLLBACK",
     "ABORT": "ROLLBACK", "SAVEPOINT": "SAVEPOINT", "RELEASE": "RELEASE", "DISCARD": "DISCARD ALL",
 }  # fmt: skip
-READS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(", "DESCRIBE", "EXPLAIN", "SUMMARIZE")
-COUNTED = {*READS, *WRITES} - {"DESCRIBE", "EXPLAIN"}
-CHANGING = (*WRITES, *DEFINING, "TRUNCATE")
 UNKNOWN_NAME = ("42703", "42P01", "42704")
 PAUSE_POLL_S = 0.05
 OWN_SESSION = "each SQL command has its own session: use the PostgreSQL port"
@@ -64,6 +60,14 @@ MISSING = dict.fromkeys(("TRIGGER", "RULE", "PROCEDURE", "FUNCTION"), "put the l
 MISSING |= {"VIEW": "use WITH in the query", "SCHEMA": "all tables are in the schema public"}
 MISSING |= {"DATABASE": "all names lead to the same tables", "EXTENSION": "gen_random_uuid() needs none"}
 T = TypeVar("T")
+
+
+class Request(NamedTuple):
+    """A statement on its way to its handler."""
+
+    statement: postgres.Statement
+    parameters: Sequence[str | None]
+    is_locked: bool = False  # its locking clauses have been served, or it is a part of WITH without any
 
 
 class Session(SessionState):
@@ -88,7 +92,7 @@ class Session(SessionState):
         steps = len(self.transaction.steps)
         self.way = Way.COMPILED
         answer = await self._run_as_statement(partial(self._dispatch_with_cut_names, statement, parameters))
-        if statement.verb in COUNTED:
+        if classify(statement).is_counted:
             self.node.statement_counts[self.way] += 1
         answer.deferred = len(self.transaction.steps) - steps
         return answer
@@ -97,8 +101,7 @@ class Session(SessionState):
         """Returns when CLIENT PAUSE lets the statement begin. The node's deadline does not apply. Raises SqlError."""
         if self.node.pause_mode() == PAUSE_NONE:
             return
-        statement = postgres.parse(explain.executed_text(text))
-        self.cancelled, writes = False, (write_verb(statement) or statement.verb) in CHANGING
+        self.cancelled, writes = False, classify(executed_statement(postgres.parse(text))).changes
         holding = (PAUSE_WRITES, PAUSE_ALL) if writes else (PAUSE_ALL,) if holds_reads else ()
         try:
             async with asyncio.timeout(self.timeout_ms / 1000 or None):
@@ -127,7 +130,7 @@ class Session(SessionState):
         self, statement: postgres.Statement, parameters: Sequence[str | None]
     ) -> StatementResult:
         """Only a definition is searched for long names at once, and any other statement when it misses a name."""
-        if statement.verb not in DEFINING:
+        if not (defines := classify(statement).defines):
             try:
                 return await self._dispatch_statement(statement, parameters)
             except SqlError as error:
@@ -137,7 +140,7 @@ class Session(SessionState):
             return await self._dispatch_statement(statement, parameters)
         text, notice = postgres.with_names_cut(statement.text)
         found = await self._dispatch_statement(postgres.parse(text), parameters)
-        is_told = notice and (self.dialect.postgres or statement.verb in DEFINING)
+        is_told = notice and (self.dialect.postgres or defines)
         if not is_told:
             return found
         return structs.replace(found, notice="; ".join(filter(None, [notice, found.notice])))
@@ -145,72 +148,91 @@ class Session(SessionState):
     async def _dispatch_statement(
         self, statement: postgres.Statement, parameters: Sequence[str | None], is_locked: bool = False
     ) -> StatementResult:
-        if queried_tables(statement)[0] and not has_locking_clause(statement):
-            found = await self._queries.run_read_statement(statement, parameters, not is_locked)
-            return StatementResult(f"SELECT {found.num_rows}", found)
-        text, word = statement.text, statement.verb
-        if word in WRITES and (is_locked or not has_locking_clause(statement)):
-            step = await (self._writes if is_locked else self._large_writes).run_write_statement(statement, parameters)
-            count = len(step.rows) if step.count is None else step.count
-            return StatementResult(f"{word}{' 0' * (word == 'INSERT')} {count}", step.result, count)
-        if accepted := owned_ddl.parse_without_effect(statement):
+        handler = HANDLERS.get(classify(statement), Session._refuse)
+        return await handler(self, Request(statement, parameters, is_locked))
+
+    async def _refuse(self, request: Request) -> StatementResult:
+        _refuse_missing_features(request.statement)
+        if verb := request.statement.verb:
+            raise SqlError("0A000", f"{verb[:64]} is not supported")
+        return StatementResult("", None)
+
+    async def _run_query(self, request: Request) -> StatementResult:
+        statement, parameters, is_locked = request
+        if not is_locked and has_locking_clause(statement):
+            return await self._with_row_locks(statement, parameters)
+        return _selected(await self._queries.run_read_statement(statement, parameters, may_compile=not is_locked))
+
+    async def _run_write(self, request: Request) -> StatementResult:
+        statement, parameters, is_locked = request
+        if not is_locked and has_locking_clause(statement):
+            return await self._with_row_locks(statement, parameters)
+        step = await (self._writes if is_locked else self._large_writes).run_write_statement(statement, parameters)
+        count = len(step.rows) if step.count is None else step.count
+        return StatementResult(f"{statement.verb}{' 0' * (statement.verb == 'INSERT')} {count}", step.result, count)
+
+    async def _run_with_writes(self, request: Request) -> StatementResult:
+        if not self.dialect.postgres:
+            return await self._run_query(request)  # which refuses it
+
+        def run_part(part: postgres.Statement) -> Awaitable[StatementResult]:
+            return self._dispatch_statement(part, request.parameters, not has_locking_clause(part))
+
+        return await WithWrites(self, self._queries, run_part).run(request.statement, self._writes)
+
+    async def _run_table_statement(self, request: Request) -> StatementResult:
+        if accepted := owned_ddl.parse_without_effect(statement := request.statement):
             return StatementResult(accepted[0], None, notice=accepted[1])
         _refuse_missing_features(statement)
-        if word in ("VACUUM", "ANALYZE"):  # tables have neither dead rows nor statistics
-            statement.raise_if_unparsed()
-            return StatementResult(word, None)
-        if word in (*DEFINING, "TRUNCATE", "CHECK"):
-            return await self._definitions.run_table_statement(word, text)
-        if word in TRANSACTIONS:
-            if statement.fields.get("kind", "").endswith("PREPARED"):
-                raise SqlError("0A000", "prepared transactions are not supported")
-            if word in ("BEGIN", "START") and not identifiers_in_text(text).isdisjoint(("repeatable", "serializable")):
-                raise SqlError("0A000", "the SQL command has only the isolation level READ COMMITTED", OWN_SESSION)
-            return StatementResult(TRANSACTIONS[word], None)
-        if word in ("SET", "RESET"):
-            return await self._run_set_statement(statement)
-        if self.dialect.postgres and write_verb(statement):
-            runner = WithWrites(
-                self,
-                self._queries,
-                lambda part: self._dispatch_statement(part, parameters, not has_locking_clause(part)),
-            )
-            return await runner.run(statement, self._writes)
-        if word == "EXPLAIN":
-            execute = partial(self._dispatch_statement, parameters=parameters)
-            found = await explain.Explain(self, self._queries, self._writes, parameters).run(statement, execute)
-            return StatementResult(f"SELECT {found.num_rows}", found)
-        if word == "DESCRIBE":
-            with self.transaction.unrecorded_reads(), self.sequences.dry_run():
-                found = await self._queries.run_read_statement(statement, parameters, may_compile=False, locks=False)
-            return StatementResult(f"SELECT {found.num_rows}", found)
-        if word in (*WRITES, *READS) and not is_locked and has_locking_clause(statement):
-            return await self._with_row_locks(statement, parameters)
-        if word == "LOCK" and self.dialect.postgres:
-            await lock_tables(statement, self.transaction, self.locks, self.require_table_access)
-            return StatementResult("LOCK TABLE", None)
-        if word == "COPY":
-            raise SqlError("0A000", "COPY works only on the PostgreSQL port", "or use nodedb-node import and export")
-        if word == "SHOW":
-            found = await self._run_show_statement(statement)
-            return StatementResult(f"SELECT {found.num_rows}", found)
-        if word in READS:
-            found = await self._queries.run_read_statement(statement, parameters, may_compile=False)
-            return StatementResult(f"SELECT {found.num_rows}", found)
-        if word:
-            raise SqlError("0A000", f"{word[:64]} is not supported")
-        return StatementResult("", None)
+        return await self._definitions.run_table_statement(statement.verb, statement.text)
+
+    async def _run_maintenance(self, request: Request) -> StatementResult:
+        """Tables have neither dead rows nor statistics."""
+        request.statement.raise_if_unparsed()
+        return StatementResult(request.statement.verb, None)
+
+    async def _run_transaction_statement(self, request: Request) -> StatementResult:
+        if (statement := request.statement).fields.get("kind", "").endswith("PREPARED"):
+            raise SqlError("0A000", "prepared transactions are not supported")
+        if classify(statement) is Kind.BEGIN and identifiers_in_text(statement.text) & {"repeatable", "serializable"}:
+            raise SqlError("0A000", "the SQL command has only the isolation level READ COMMITTED", OWN_SESSION)
+        return StatementResult(TRANSACTIONS[statement.verb], None)
+
+    async def _run_explain(self, request: Request) -> StatementResult:
+        runner = explain.Explain(self, self._queries, self._writes, request.parameters)
+        execute = partial(self._dispatch_statement, parameters=request.parameters)
+        return _selected(await runner.run(request.statement, execute))
+
+    async def _run_describe(self, request: Request) -> StatementResult:
+        statement, parameters, _ = request
+        with self.transaction.unrecorded_reads(), self.sequences.dry_run():
+            return _selected(await self._queries.run_read_statement(statement, parameters, False, locks=False))
+
+    async def _run_lock(self, request: Request) -> StatementResult:
+        if not self.dialect.postgres:
+            return await self._refuse(request)
+        await lock_tables(request.statement, self.transaction, self.locks, self.require_table_access)
+        return StatementResult("LOCK TABLE", None)
+
+    async def _refuse_copy(self, _: Request) -> StatementResult:
+        raise SqlError("0A000", "COPY works only on the PostgreSQL port", "or use nodedb-node import and export")
+
+    async def _run_show(self, request: Request) -> StatementResult:
+        return _selected(await self._shown_rows(request.statement))
+
+    async def _run_set(self, request: Request) -> StatementResult:
+        return _set(request.statement)
 
     async def describe(self, text: str) -> pa.Schema | None:
         """Returns a statement's result columns, or None, without running it. Parameters count as NULL."""
-        statement = postgres.parse(text := dml.returning_query(text) or text)
-        if statement.verb == "CHECK":
+        kind = classify(statement := postgres.parse(text := dml.returning_query(text) or text))
+        if kind is Kind.CHECK:
             return RESULT
-        if statement.verb == "EXPLAIN":
+        if kind is Kind.EXPLAIN:
             return explain.COLUMNS
-        if statement.verb == "SHOW":
-            return (await self._run_show_statement(statement)).schema
-        if statement.verb not in READS or write_verb(statement):
+        if kind is Kind.SHOW:
+            return (await self._shown_rows(statement)).schema
+        if not kind.gives_rows:
             return None
         self.locks.begin_statement(self.timeout_ms)
         await self.block.raise_if_aborted()
@@ -248,17 +270,15 @@ class Session(SessionState):
             one.name: arrow_schema_for_table(one).with_metadata({DEFINITION: msgpack.encode(one)}) for one in tables
         }
 
-    async def _run_show_statement(self, statement: postgres.Statement) -> pa.Table:
+    async def _shown_rows(self, statement: postgres.Statement) -> pa.Table:
         name = statement.fields["name"]
         if name == "tables":
             names = sorted(one.name for one in (await self.visible_tables()).tables if one.is_table)
             return pa.table({"name": pa.array(names, pa.string())})
         raise SqlError("42704", f'unrecognized configuration parameter "{name}"')
 
-    async def _run_set_statement(self, statement: postgres.Statement) -> StatementResult:
-        if statement.kind != "ConstraintsSetStmt":
-            return _set(statement)
-        names, defers = owned_ddl.parse_set_constraints(statement.text)
+    async def _run_set_constraints(self, request: Request) -> StatementResult:
+        names, defers = owned_ddl.parse_set_constraints(request.statement.text)
         names = [name.lower() for name in names]
         if names:
             validate_set_constraints((await self.visible_tables()).tables, names, defers)
@@ -365,6 +385,36 @@ class Session(SessionState):
             await self._definitions.roll_back()
         finally:
             await self.locks.release_all_advisory()
+
+
+HANDLERS: dict[Kind, Callable[[Session, Request], Awaitable[StatementResult]]] = {
+    Kind.QUERY: Session._run_query,
+    Kind.SET_CONFIG: Session._run_query,
+    Kind.SUMMARIZE: Session._run_query,
+    Kind.DESCRIBE: Session._run_describe,
+    Kind.EXPLAIN: Session._run_explain,
+    Kind.WRITE: Session._run_write,
+    Kind.WITH_WRITES: Session._run_with_writes,
+    Kind.COPY: Session._refuse_copy,
+    Kind.TRUNCATE: Session._run_table_statement,
+    Kind.CREATE_OR_ALTER: Session._run_table_statement,
+    Kind.OTHER_DEFINITION: Session._run_table_statement,
+    Kind.CHECK: Session._run_table_statement,
+    Kind.MAINTENANCE: Session._run_maintenance,
+    Kind.LOCK: Session._run_lock,
+    Kind.BEGIN: Session._run_transaction_statement,
+    Kind.END: Session._run_transaction_statement,
+    Kind.SAVEPOINT: Session._run_transaction_statement,
+    Kind.RELEASE: Session._run_transaction_statement,
+    Kind.DISCARD: Session._run_transaction_statement,
+    Kind.SET: Session._run_set,
+    Kind.SET_CONSTRAINTS: Session._run_set_constraints,
+    Kind.SHOW: Session._run_show,
+}
+
+
+def _selected(rows: pa.Table) -> StatementResult:
+    return StatementResult(f"SELECT {rows.num_rows}", rows)
 
 
 def _refuse_missing_features(statement: postgres.Statement) -> None:
