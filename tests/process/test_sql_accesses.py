@@ -20,6 +20,9 @@ CREATE TABLE stock (depot int, article int, n int, CONSTRAINT by_article PRIMARY
 CREATE TABLE kinds (kind int, total int); INSERT INTO kinds VALUES (1, 0);
 INSERT INTO lines SELECT 1, i / 10, i % 10, i % 50, 1.25, '2001-01-01' FROM generate_series(0, 2099) i;
 INSERT INTO stock SELECT 1, i, 0 FROM generate_series(0, 49) i;
+CREATE TABLE tags (id int PRIMARY KEY, tag text DEFAULT upper('a'), n int); INSERT INTO tags VALUES (1, 'a', 1);
+CREATE TABLE sizes (id int PRIMARY KEY, n int CHECK (abs(n) < 9)); INSERT INTO sizes VALUES (1, 1);
+CREATE TABLE signs (n int, sign int GENERATED ALWAYS AS (sign(n)) STORED);
 CREATE TABLE notes (body text) WITH (prefix = 'n:')"""
 BILLS = "(house, bill) IN ((1, 2), (1, 7))"
 WAYS = {  # the indexes, then the scanned tables, then the evaluator
@@ -100,6 +103,32 @@ def test_explain_names_the_way_that_runs(client, text, expected):
     assert way(client, f"EXPLAIN {text}") == expected
     client.execute("BEGIN")
     assert way(client, f"EXPLAIN ANALYZE {text}") == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("INSERT INTO tags (id) VALUES (2)", "a default is not simple"),
+        ("INSERT INTO tags VALUES (2, DEFAULT, 1)", "a default is not simple"),
+        ("UPDATE tags SET tag = DEFAULT WHERE id = 1", "a default is not simple"),
+        ("INSERT INTO tags VALUES (2, 'b', abs(1))", "a value of VALUES is not simple"),
+        ("INSERT INTO tags VALUES (1, 'b') ON CONFLICT (id) DO UPDATE SET n = abs(1)", "ON CONFLICT is not simple"),
+        ("DELETE FROM tags WHERE id = 1 RETURNING abs(n)", "RETURNING is not simple"),
+        ("DELETE FROM tags USING sizes WHERE tags.id = 1 AND sizes.id = 1", "it has further tables"),
+        ("UPDATE sizes SET n = 2 WHERE id = 1", "a check is not simple"),
+        ("INSERT INTO signs VALUES (2)", "a generated column is not simple"),
+        ("INSERT INTO tags VALUES (2, 'b')", None),
+        ("DELETE FROM sizes WHERE id = 1", None),
+    ],
+)
+def test_explain_names_each_clause_of_a_write_that_needs_duckdb(client, text, reason):
+    def evaluators(prefix):
+        return [value for key, value in client.execute(f"{prefix} {text}") if key == "evaluator"]
+
+    planned = evaluators("EXPLAIN")
+    assert [value for value in planned if value != "compiled"] == [f"DuckDB: {reason}"] * bool(reason)
+    client.execute("BEGIN")
+    assert evaluators("EXPLAIN ANALYZE") == planned
 
 
 def test_explain_says_why_a_table_is_scanned(client):

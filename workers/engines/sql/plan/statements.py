@@ -12,7 +12,6 @@ from functools import partial
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.dml import Update
 from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.plan.by_index import CompiledSetClause
 from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, Compiler
@@ -131,18 +130,6 @@ def plan_compiled_select(statement: Statement, bound: BoundPlan, visible: Visibl
     if selection.tables != tables:
         raise UnsupportedByPlan
     return StatementPlan([selection], selection=selection)
-
-
-def plan_compiled_update(update: Update, bound: BoundPlan, table: Table) -> StatementPlan:
-    """Plans an UPDATE or DELETE. Raises UnsupportedByPlan if a query must find its rows."""
-
-    def build(compiler: Compiler) -> StatementPlan:
-        finder = RowFinder(update.where.node, [Source(update.table, update.alias)], {update.alias: table}, compiler)
-        return StatementPlan([PlannedUse(finder)], assignments=CompiledSetClause(update, False, compiler))
-
-    if update.sources or not bound.uses_indexes:
-        raise UnsupportedByPlan
-    return bound.compiled_clause(table, "UPDATE", build, update.alias)
 
 
 def plan_scans(tables: Iterable[Table], reason: str) -> StatementPlan:

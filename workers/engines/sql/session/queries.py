@@ -238,10 +238,10 @@ class Queries:
         text, lock_mode = split_locking_clauses(statement.text)
         is_step = locks and state.mode is CommitMode.DEFERRED
         step = StatementStep(locks=lock_mode if is_step else LockMode.NONE)
-        scope = QueryScope(step if step.locks or state.transaction.is_isolated else None)
+        scope = QueryScope(step if step.locks or state.transaction.is_isolated else None, setbacks=outcome)
         if state.explanation:
             text = f"{state.explanation.prefix} {text}"
-        result = await self.query_rows(text, parameters, scope, begun, outcome)
+        result = await self.query_rows(text, parameters, scope, begun)
         if is_step:
             state.transaction.add_step(step)
         return result
@@ -268,13 +268,12 @@ class Queries:
         parameters: Sequence[str | None],
         scope: QueryScope,
         begun: float | None = None,
-        setbacks: Setbacks = NO_SETBACKS,
     ) -> pa.Table:
         """Runs a query in duckdb. Plans it again after setbacks, and after transient errors such as a new leader."""
         begun = asyncio.get_running_loop().time() if begun is None else begun
         limit = TimeLimit(begun, self._state.timeout_s, counts_waits=bool(self._state.timeout_ms))
         names, inputs = self._names_and_inputs(text, parameters, scope)
-        reads_sequences = False
+        reads_sequences, setbacks = False, scope.setbacks
         while True:
             try:
                 async with limit.enforce():

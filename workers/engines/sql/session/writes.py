@@ -67,13 +67,18 @@ class Writes:
         return (await self.apply_write_steps(compute_write_steps))[0]
 
     async def find_rows(self, given: postgres.Statement, parameters: Sequence[str | None], select: Select) -> None:
-        """Runs a write only until it has found its rows, for EXPLAIN."""
-        statement, _, source, _, _ = dml.parse(given.text)
+        """Runs a write only until it has found its rows, and notes the plans of its other clauses, for EXPLAIN."""
+        statement, locks, source, _, _ = dml.parse(given.text)
 
         async def attempt() -> None:
             table = await self._state.require_table_access(statement.table, required_verbs(statement))
             writer = self._writer_for_table(table, self._state.bind_plan(source, parameters), select)
-            await writer.find_rows(statement, StatementStep(table))
+            later = [*writer.later_queries(statement, StatementStep(table, locks))]
+            try:
+                await writer.find_rows(statement, StatementStep(table, locks))
+            finally:  # the query for its rows ends it
+                for plan in later:
+                    self._state.note_plan(plan, ())
             self._note_compiled_insert(statement)
 
         await self.retry_conflicts(attempt, False)

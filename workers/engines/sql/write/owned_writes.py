@@ -1,17 +1,16 @@
 """Computes the rows that INSERT, UPDATE and DELETE change in an owned table. Does I/O: it waits.
 
-What a plan (plan/by_index.py) can compute needs no query. Invariant: an old row is read from its key after the key
+What its plan (plan/writes.py) can compute needs no query. Invariant: an old row is read from its key after the key
 was marked, and has the values that a query's result was computed from.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain, compress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -20,20 +19,15 @@ from workers.engines.sql.database import ANSWER_BYTES_MAX, NotInMemory
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.dml import ABSENT, DEFAULT, EXCLUDED, Expression, Insert, Update
 from workers.engines.sql.parse.duckdb_writes import parse_write_with_duckdb
-from workers.engines.sql.parse.postgres import Tree, find_nodes, parse
+from workers.engines.sql.parse.postgres import find_nodes, parse
 from workers.engines.sql.parse.scanner import quote_identifier
-from workers.engines.sql.plan.by_index import (
-    CompiledSetClause,
-    OutputList,
-    evaluate_rows,
-    inserted_values,
-    selected_values,
-)
-from workers.engines.sql.plan.expressions import Compiler, Compute
+from workers.engines.sql.plan.by_index import evaluate_rows
+from workers.engines.sql.plan.expressions import Compute
 from workers.engines.sql.plan.index_keys import implies_condition, key_builder
 from workers.engines.sql.plan.plans import BoundPlan
-from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
-from workers.engines.sql.plan.statements import plan_compiled_update
+from workers.engines.sql.plan.searches import IndexSearch, RangeSearch, Search
+from workers.engines.sql.plan.statements import NO_SETBACKS, Setbacks, StatementPlan
+from workers.engines.sql.plan.writes import A_GENERATED, CHECKS, VALUE_NOT_SIMPLE, WritePlan, first_served
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.rewrite.former_rules import computed_texts
 from workers.engines.sql.run.execute import TARGET
@@ -49,12 +43,12 @@ from workers.engines.sql.txn.transaction import (
     Transaction,
 )
 from workers.engines.sql.values import assignment, storing
-from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write import constraints, per_row
 from workers.engines.sql.write.constraints import RowChange, deletions, insertions
 from workers.engines.sql.write.referential_actions import Children, run_actions
 from workers.engines.sql.write.writes import (
+    LOCKS_ROWS,
     NotePlan,
     QueryScope,
     Select,
@@ -70,6 +64,7 @@ CELLS_MAX = 1_000  # the most values that one query computes
 SCANNED_BYTES = 8 << 20  # the size of the rows from the store that one query filters
 SCANNED_KEYS = 256  # keys that are read at once
 Cells = dict[int, dict[int, str | None]]  # given values, by the places of their columns and the numbers of their rows
+Matches = tuple[dict[str, Texts], list[Texts]]  # the matching rows, and their assigned values by column
 
 
 class PendingRows(NamedTuple):
@@ -98,6 +93,7 @@ class OwnedTableWriter:
         self.table, self._transaction, self._fences, self._select = table, transaction, fences, select
         self.children: Children | None = None  # provides writers for cascades; None makes all foreign keys NO ACTION
         self._dialect, self._bound, self._scan = bound.dialect, bound, scan
+        self._plan = WritePlan(table, bound)
         self._names = table.column_names
         self._column_positions = partial(column_positions, table, self._names)
 
@@ -115,11 +111,12 @@ class OwnedTableWriter:
         """Converts stored rows to an Arrow table."""
         return storing.to_arrow(self.table, {str(at): row for at, row in enumerate(rows)}).drop_columns(ROW_KEY)
 
-    def _expression_scope(self, text: str, step: StatementStep, local: dict[str, pa.Table]) -> QueryScope:
+    def _expression_scope(
+        self, text: str, step: StatementStep, local: dict[str, pa.Table], setbacks: Setbacks
+    ) -> QueryScope:
         """Returns the scope for expressions over local rows, whose alias may be the table's name."""
-        if uses_whole_table(text, self.table.name):
-            return QueryScope(step, local)
-        return QueryScope(step, local, without=self.table.name)
+        without = "" if uses_whole_table(text, self.table.name) else self.table.name
+        return QueryScope(step, local, without=without, setbacks=setbacks)
 
     async def stage_changes(self, reader: CachingRowReader, changes: list[RowChange]) -> list[ForeignKeyChange]:
         """Adds the changes to the reader's step. Returns the references whose actions and checks must follow."""
@@ -145,19 +142,19 @@ class OwnedTableWriter:
         self, changes: list[RowChange], alias: str, returning: Expression, step: StatementStep
     ) -> pa.Table:
         rows = [row for _, old, new in changes if (row := old if new is None else new) is not None]
-        output = None
-        with suppress(UnsupportedByPlan):
-            output = self._bound.compiled_clause(self.table, "RETURNING", partial(OutputList, returning.node), alias)
-            return output.result(self._bound.frame, [("", row) for row in rows])
+        clause = self._plan.returning(returning, alias)
+        planned = clause.run(lambda output: output.result(self._bound.frame, [("", row) for row in rows]))
+        if not isinstance(planned, Setbacks):
+            return planned
         typed, text = self._to_arrow(rows), str(returning)
         source = f"{quote_identifier(GIVEN)} AS {quote_identifier(alias)}"
         column = f"{quote_identifier(alias)}.{quote_identifier(typed.column_names[0])}"
-        scope = self._expression_scope(text, step, {GIVEN: typed})
+        scope = self._expression_scope(text, step, {GIVEN: typed}, planned)
         found = await per_row.evaluate_per_row(self._select, "RETURNING", text, scope, source, column)
         if found.num_rows != len(rows):
             raise SqlError("0A000", "set-returning functions are not allowed in RETURNING")
-        if output is not None:
-            output.schema = found.schema
+        if clause.compiled is not None:
+            clause.compiled.schema = found.schema
         return found
 
     async def _compute_generated_columns(self, rows: list[Texts]) -> None:
@@ -168,14 +165,15 @@ class OwnedTableWriter:
                 ):
                     row[place] = text
 
+    def _evaluate(self, compute: Compute, rows: list[Texts]) -> list[Any]:
+        return evaluate_rows(compute, self._bound.frame, [("", row) for row in rows], len(self.table.columns))
+
     async def _generate(self, column: Column, rows: list[Texts]) -> Texts:
-        table, keyed = self.table, {str(at): row for at, row in enumerate(rows)}
-        with suppress(UnsupportedByPlan):
-            compute = self._bound.compiled_clause(
-                table, ("GENERATED", column.name), partial(_compile_generated, column), table.name.lower()
-            )
-            return evaluate_rows(compute, self._bound.frame, [*keyed.items()], len(table.columns))
-        values = await evaluate_stored(self._select, table, "GENERATED", column.expression, column.rules, keyed)
+        texts = self._plan.generated(column).run(partial(self._evaluate, rows=rows))
+        if not isinstance(texts, Setbacks):
+            return texts
+        keyed = {str(at): row for at, row in enumerate(rows)}
+        values = await evaluate_stored(self._select, self.table, "GENERATED", column.expression, column.rules, keyed)
         return computed_texts(values, column)
 
     async def _check_row_constraints(self, rows: list[Texts]) -> None:
@@ -190,28 +188,21 @@ class OwnedTableWriter:
 
     async def _failed_check_constraints(self, rows: list[Texts]) -> list[Check]:
         """The checks that are false for a row."""
-        table, frame = self.table, self._bound.frame
-
-        def compile_check_constraints(compiler: Compiler) -> list[Compute]:
-            return [compiler.compile_condition(Expression.of_text(check.expression).node) for check in table.checks]
-
-        with suppress(UnsupportedByPlan):
-            checks = self._bound.compiled_clause(table, "CHECK", compile_check_constraints, table.name.lower())
-            results = (evaluate_rows(one, frame, [("", row) for row in rows], len(table.columns)) for one in checks)
-            return [*compress(table.checks, (False in result for result in results))]
+        table = self.table
+        failed = self._plan.checks().run(lambda checks: [False in self._evaluate(check, rows) for check in checks])
+        if not isinstance(failed, Setbacks):
+            return [*compress(table.checks, failed)]
         return await failed_checks(self._select, table, table.checks, self._to_arrow(rows))
 
     async def default_values(self, column: Column, count: int) -> Texts:
         """Computes `count` default values for a column, which are not yet normalized."""
         if column.generated and count:
             return [*map(str, await self._transaction.next_sequence_values(ColumnSequence(self.table, column), count))]
-        with suppress(UnsupportedByPlan):
-            compute = self._bound.compiled_clause(
-                self.table, ("DEFAULT", column.name), partial(_compile_default, column)
-            )
-            return [compute(self._bound.frame) for _ in range(count)]
+        texts = self._plan.default(column).run(lambda compute: [compute(self._bound.frame) for _ in range(count)])
+        if not isinstance(texts, Setbacks):
+            return texts
         query = f"SELECT ({column.default}) FROM range({count})"
-        found = await self._select(query, QueryScope(is_definition=True, rules=column.rules))
+        found = await self._select(query, QueryScope(is_definition=True, rules=column.rules, setbacks=texts))
         return computed_texts(found.column(0), column)
 
     async def find_rows(self, write: Insert | Update, step: StatementStep) -> None:
@@ -219,6 +210,9 @@ class OwnedTableWriter:
         await (
             self.rows_to_insert(write, step) if isinstance(write, Insert) else self._match(self._reader(step), write)
         )
+
+    def later_queries(self, write: Insert | Update, step: StatementStep) -> Iterator[StatementPlan]:
+        return self._plan.later_queries(write)
 
     # ---- INSERT ----
 
@@ -231,10 +225,11 @@ class OwnedTableWriter:
 
     async def rows_to_insert(self, insert: Insert, step: StatementStep) -> PendingRows:
         places, cells, queried = self._column_positions(insert.columns or self._names), Cells(), {}
-        if insert.query and (cells := self._planned_query_cells(places, insert.query_tree)):
-            count = len(cells[places[0]])
-        elif insert.query:
-            found = await self._select(insert.query, QueryScope(step))
+        planned = self._planned_query_cells(places, insert) if insert.query else None
+        if isinstance(planned, dict):
+            count, cells = len(planned[places[0]]), planned
+        elif planned is not None:
+            found = await self._select(insert.query, QueryScope(step, setbacks=planned))
             _check_value_count(found.num_columns, len(places), bool(insert.columns))
             count, queried = found.num_rows, dict(zip(places, found.columns, strict=False))
         else:
@@ -274,31 +269,29 @@ class OwnedTableWriter:
 
         return PendingRows(len(values[0]), changes)
 
-    def _planned_query_cells(self, places: list[int], query: Tree) -> Cells:
-        """The rows of an INSERT's query, if a plan can compute them."""
-        with suppress(UnsupportedByPlan):
-            build = partial(selected_values, query, [self.table.columns[place] for place in places])
-            computes, frame = self._bound.compiled_clause(self.table, "QUERY", build), self._bound.frame
-            rows = sorted(([compute(frame) for compute in row] for row in computes), key=lambda row: row[0])
+    def _planned_query_cells(self, places: list[int], insert: Insert) -> Cells | Setbacks:
+        def cells(computes: list[list[Compute]]) -> Cells:
+            rows = sorted(([compute(self._bound.frame) for compute in row] for row in computes), key=lambda row: row[0])
             return {place: {at: row[n] for at, row in enumerate(rows)} for n, place in enumerate(places, 1)}
-        return {}
+
+        return self._plan.query(insert.query_tree, [self.table.columns[place] for place in places]).run(cells)
 
     async def _evaluate_values(self, places: list[int], values: list[list[Expression]], step: StatementStep) -> Cells:
         cells, computed = Cells(), list[tuple[int, int, str]]()
-        columns = [self.table.columns[place] for place in places]
-        computes = self._bound.compiled_clause(self.table, "VALUES", partial(inserted_values, values, columns))
+        planned = self._plan.cells(values, [self.table.columns[place] for place in places])
         for number, row in enumerate(values):
-            for place, given, compute in zip(places, row, computes[number], strict=False):
+            for place, given, cell in zip(places, row, planned[number], strict=False):
                 if given is DEFAULT:
                     continue
                 assignment.check_constant_assignable(given.node, self.table.columns[place])
-                try:
-                    cells.setdefault(place, {})[number] = compute(self._bound.frame)
-                except UnsupportedByPlan:
+                if isinstance(cell, Setbacks):
                     computed.append((place, number, str(given)))
+                else:
+                    cells.setdefault(place, {})[number] = cell
         for some in (computed[at : at + CELLS_MAX] for at in range(0, len(computed), CELLS_MAX)):
             expressions = ", ".join(f"({text})" for _, _, text in some)
-            found = await per_row.evaluate_per_row(self._select, "VALUES", expressions, QueryScope(step))
+            scope = QueryScope(step, setbacks=VALUE_NOT_SIMPLE)
+            found = await per_row.evaluate_per_row(self._select, "VALUES", expressions, scope)
             if found.shape != (1, len(some)):
                 raise SqlError("0A000", "each expression in VALUES must give exactly one value")
             for (place, number, _), value in zip(some, found.columns, strict=True):
@@ -392,19 +385,18 @@ class OwnedTableWriter:
         if len(old) < len(proposed):
             await reader.check_stale_reads()
             raise SqlError("XX002", f'index "{arbiters[0].name}" does not match its table', "run REINDEX TABLE")
-        with suppress(UnsupportedByPlan):
-            self._column_positions(update.assignments)
-            build = partial(CompiledSetClause, update, True)
-            assignments = self._bound.compiled_clause(self.table, "SET", build, update.alias, is_upsert=True)
-            changed, values = assignments.apply(self._bound.frame, old, proposed)
-            return await self._apply_assignments(update, changed, values)
+        self._column_positions(update.assignments)
+        planned = self._plan.upsert(update).run(lambda assignments: assignments.apply(self._bound.frame, old, proposed))
+        if not isinstance(planned, Setbacks):
+            return await self._apply_assignments(update, *planned)
         alias, key = quote_identifier(update.alias), quote_identifier(ROW_KEY)
         picked = ", ".join(f"({one})" for one in update.assignments.values())
         query = f"SELECT {alias}.{key}, {picked} FROM {quote_identifier(GIVEN)} AS {alias}"
         query += f" JOIN {quote_identifier(PROPOSED)} AS {EXCLUDED}"
         query += f" ON {alias}.{key} = {EXCLUDED}.{key} WHERE ({update.where or 'true'})"
         local = {GIVEN: storing.to_arrow(self.table, old), PROPOSED: storing.to_arrow(self.table, proposed)}
-        found = await self._select(query, self._expression_scope(f"{picked} {update.where}", reader.step, local))
+        scope = self._expression_scope(f"{picked} {update.where}", reader.step, local, planned)
+        found = await self._select(query, scope)
         values = self._assigned_texts(update, found.columns[1:])
         return await self._apply_assignments(update, {key: old[key] for key in found.column(0).to_pylist()}, values)
 
@@ -423,7 +415,7 @@ class OwnedTableWriter:
         """Deletes all rows. References are checked at the commit, when the tables that refer to this one were emptied
         too. By then both may have new rows with the old values, which RESTRICT does not forbid."""
         reader, name = self._reader(step), self.table.name.lower()
-        old, _ = await self._match_by_query(reader, Update(name, name, {}))
+        old, _ = await self._match_by_query(reader, Update(name, name, {}), NO_SETBACKS)
         references = await self.stage_changes(reader, deletions(old))
         step.references = [one._replace(restricts=False) for one in references]
         step.sequences = dict.fromkeys(sequences, 0)
@@ -434,34 +426,29 @@ class OwnedTableWriter:
     async def delete_keys(self, reader: CachingRowReader, keys: list[str]) -> None:
         await self._finish_statement(reader, deletions(await reader.existing_rows(keys)), "", ABSENT)
 
-    async def _match(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
-        """The matching rows, and their assigned values by column."""
+    async def _match(self, reader: CachingRowReader, update: Update) -> Matches:
         for place, value in zip(self._column_positions(update.assignments), update.assignments.values(), strict=True):
             assignment.check_constant_assignable(value.node, self.table.columns[place])
-        if not reader.step.locks:
-            with suppress(UnsupportedByPlan):
-                return await self._match_by_plan(reader, update)
-        return await self._match_by_query(reader, update)
+        clause = self._plan.matching(update, LOCKS_ROWS if reader.step.locks else "")
+        matches = await clause.read(partial(self._match_by_index, reader, update))
+        return await self._match_by_query(reader, update, matches) if isinstance(matches, Setbacks) else matches
 
-    async def _match_by_plan(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
-        plan = plan_compiled_update(update, self._bound, self.table)
+    async def _match_by_index(self, reader: CachingRowReader, update: Update, plan: StatementPlan) -> Matches:
         assert plan.assignments is not None
         frame = self._bound.frame
-        for search in plan.uses[0].finder.searches(None):
-            try:
-                if isinstance(search, RangeSearch):
-                    rows = await reader.rows_in_ranges(search, search.ranges(frame))
-                else:
-                    keys = search.index_entry_keys(frame)
-                    if search.names_rows:
-                        await self._lock_named_rows(reader.step, update, search, keys)
-                    rows = await reader.rows_by_index(search, keys)
-            except UnsupportedByPlan:
-                continue
-            matches = plan.assignments.apply(frame, search.filter_rows(frame, rows), {})
-            self._note_plan(plan, [search])
-            return matches
-        raise UnsupportedByPlan
+
+        async def read(search: Search) -> dict[str, Texts]:
+            if isinstance(search, RangeSearch):
+                return await reader.rows_in_ranges(search, search.ranges(frame))
+            keys = search.index_entry_keys(frame)
+            if search.names_rows:
+                await self._lock_named_rows(reader.step, update, search, keys)
+            return await reader.rows_by_index(search, keys)
+
+        search, rows = await first_served(plan, read)
+        matches = plan.assignments.apply(frame, search.filter_rows(frame, rows), {})
+        self._note_plan(plan, [search])
+        return matches
 
     async def _lock_named_rows(self, step: StatementStep, update: Update, search: IndexSearch, keys: list[str]) -> None:
         if strength := constraints.only_lock_of_change(self.table, update.assignments):
@@ -485,11 +472,11 @@ class OwnedTableWriter:
                     batch, size = {}, 0
         yield batch
 
-    async def _query_matching_rows(self, update: Update, query: str, step: StatementStep) -> pa.Table:
+    async def _query_matching_rows(self, update: Update, scope: QueryScope, query: str) -> pa.Table:
         """Runs the query for the matching rows. If the table is not in memory, the query filters batches from the
         store. They are no snapshot, so the statement must depend on each row alone."""
         try:
-            return await self._select(query, QueryScope(step, target=self.table))
+            return await self._select(query, scope)
         except NotInMemory:
             trees = [one.node for one in (update.where, *update.assignments.values()) if one]
             if update.sources or self._transaction.is_isolated or not all(trees) or find_nodes(trees, "SubLink"):
@@ -502,15 +489,18 @@ class OwnedTableWriter:
                 raise SqlError(*TOO_LARGE)
         return pa.concat_tables(parts)
 
-    async def _select_matches(self, update: Update, needed: list[str], step: StatementStep) -> pa.Table:
+    async def _select_matches(
+        self, update: Update, needed: list[str], step: StatementStep, setbacks: Setbacks
+    ) -> pa.Table:
         """The needed columns of the matching rows, of which the first is the key, and then the assigned values."""
-        found = await select_matches(partial(self._query_matching_rows, update, step=step), TARGET, update, needed)
+        scope = QueryScope(step, target=self.table, setbacks=setbacks)
+        found = await select_matches(partial(self._query_matching_rows, update, scope), TARGET, update, needed)
         keys = found.column(0)
         return found.take(pc.index_in(keys.unique(), keys))  # a row that a join repeats is changed once
 
     async def rows_to_update(self, update: Update, step: StatementStep) -> PendingRows:
         """The rows of an UPDATE or DELETE in a table that no other session can write."""
-        found = await self._select_matches(update, [ROW_KEY], step)
+        found = await self._select_matches(update, [ROW_KEY], step, NO_SETBACKS)
 
         async def changes(reader: CachingRowReader, part: range) -> list[RowChange]:
             first, *values = found[part.start : part.stop].columns
@@ -521,9 +511,9 @@ class OwnedTableWriter:
 
         return PendingRows(found.num_rows, changes)
 
-    async def _match_by_query(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
+    async def _match_by_query(self, reader: CachingRowReader, update: Update, setbacks: Setbacks) -> Matches:
         table, needed = self.table, [ROW_KEY, *needed_columns(self.table, update)]
-        found = await self._select_matches(update, needed, reader.step)
+        found = await self._select_matches(update, needed, reader.step, setbacks)
         if found.num_rows > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
         keys = found.column(0).to_pylist()
@@ -578,21 +568,12 @@ def _has_bare_star(returning: Expression) -> bool:
     return any(value.get("ColumnRef", {}).get("fields") == [{"A_Star": {}}] for value in values)
 
 
-def _compile_default(column: Column, compiler: Compiler) -> Compute:
-    return compiler.compile_assignment(Expression.of_text(column.default or "NULL").node, column)
-
-
-def _compile_generated(column: Column, compiler: Compiler) -> Compute:
-    return compiler.compile_assignment(Expression.of_text(column.expression).node, column)
-
-
 async def evaluate_stored(
     select: Select, table: Table, clause: str, expression: str, rules: int, rows: dict[str, Texts]
 ) -> pa.ChunkedArray:
     """Has duckdb compute an expression of a definition for each row. Raises SqlError."""
-    scope = QueryScope(
-        None, {GIVEN: storing.to_arrow(table, rows)}, without=table.name, is_definition=True, rules=rules
-    )
+    local = {GIVEN: storing.to_arrow(table, rows)}
+    scope = QueryScope(None, local, without=table.name, is_definition=True, rules=rules, setbacks=A_GENERATED)
     source = f"{quote_identifier(GIVEN)} AS {quote_identifier(table.name)}"
     found = await per_row.evaluate_per_row(select, clause, f"({expression})", scope, source, quote_identifier(ROW_KEY))
     if found.shape != (len(rows), 1):
@@ -607,7 +588,7 @@ async def failed_checks(select: Select, table: Table, checks: list[Check], rows:
         alike = [check for check in checks if check.rules == rules]
         counts = ", ".join(f"count(*) FILTER (WHERE NOT ({check.expression}))" for check in alike)
         query = f"SELECT {counts} FROM {quote_identifier(GIVEN)} AS {quote_identifier(table.name)}"
-        scope = QueryScope(None, {GIVEN: rows}, without=table.name, is_definition=True, rules=rules)
+        scope = QueryScope(None, {GIVEN: rows}, without=table.name, is_definition=True, rules=rules, setbacks=CHECKS)
         failed.update(compress(alike, (count[0].as_py() for count in (await select(query, scope)).columns)))
     return [check for check in checks if check in failed]
 

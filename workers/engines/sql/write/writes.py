@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple, cast
@@ -21,21 +20,22 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED, Expression, Insert, Update
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier, quote_literal, strip_quotes, tokens
-from workers.engines.sql.plan.by_index import CompiledSetClause, inserted_values
+from workers.engines.sql.plan.by_index import CompiledSetClause
 from workers.engines.sql.plan.expressions import KEY_COLUMN
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import IndexSearch, Search
-from workers.engines.sql.plan.statements import StatementPlan, plan_compiled_update
+from workers.engines.sql.plan.statements import NO_SETBACKS, Setbacks, StatementPlan
+from workers.engines.sql.plan.writes import VALUE_NOT_SIMPLE, WritePlan
 from workers.engines.sql.read import prefix_rows
 from workers.engines.sql.schema.table import CURRENT_RULES, KEY, Column, Command, Table
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
 from workers.engines.sql.values import documents, storing
 from workers.engines.sql.values.documents import Value
-from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write.constraints import violation_error
 
 WANTED = "keys to read again".ljust(64, "_")  # an internal name, too long to be the name of a table
+LOCKS_ROWS = "a subquery locks rows"
 KEYS_BYTES = 1 << 17  # the size of the keys that one query is restricted to
 
 
@@ -51,6 +51,7 @@ class QueryScope(NamedTuple):
     rules: int = CURRENT_RULES  # those that such an expression has recorded
     is_batch: bool = False  # a batch of a store scan, which has its own time limit
     is_for_storage: bool = False  # its texts are stored, so the session's output formats do not apply
+    setbacks: Setbacks = NO_SETBACKS  # why it takes the place of a compiled plan
 
 
 Matching = tuple[list[str], list[Texts]]  # keys; their rows' other needed columns, and then the assigned values
@@ -68,6 +69,7 @@ class PrefixTableWriter:
         self._note_plan = note_plan
         self.table, self._transaction, self._select = table, transaction, select
         self._dialect, self._bound = bound.dialect, bound
+        self._plan = WritePlan(table, bound)
         self._names = [name.lower() for name, _ in table.column_names_and_types]
         self._column_positions = partial(column_positions, table, self._names)  # `key` has 0
 
@@ -90,6 +92,15 @@ class PrefixTableWriter:
         """Does the reads with which the write begins."""
         await (self._inserted_values(write, step) if isinstance(write, Insert) else self._match(write, step))
 
+    def later_queries(self, write: Insert | Update, step: StatementStep) -> Iterator[StatementPlan]:
+        return self._plan.later_queries(write, self._obstacle(step))
+
+    def _obstacle(self, step: StatementStep) -> str:
+        """Why only a query can read the rows, or nothing."""
+        if self._transaction.is_isolated:
+            return "an isolated transaction reads a table over a prefix"
+        return LOCKS_ROWS if step.locks else ""
+
     # ---- INSERT ----
 
     async def insert(self, insert: Insert, step: StatementStep) -> None:
@@ -104,30 +115,33 @@ class PrefixTableWriter:
         if insert.values:
             places = self._column_positions(insert.columns or self._names)
             key_at = places.index(0) if 0 in places else -1
-            if len(insert.values[0]) <= len(places):
-                with suppress(UnsupportedByPlan):
-                    return self._planned_values(insert.values, places, key_at)
+            if len(insert.values[0]) <= len(places) and (texts := self._planned_values(insert.values, places, key_at)):
+                return texts
             given = [
                 [self._inserted_value_sql(one, at == key_at) for at, one in enumerate(row)] for row in insert.values
             ]
             # Without the casts, '007' and 8 in one column would get a common type.
             rows = (", ".join(f"CAST(({one}) AS VARCHAR)" for one in row) for row in given)
             query = f"SELECT * FROM (VALUES ({'), ('.join(rows)})) AS given"
-        found = await self._select(query, QueryScope(step, is_for_storage=bool(insert.values)))
+        scope = QueryScope(step, is_for_storage=True, setbacks=VALUE_NOT_SIMPLE) if insert.values else QueryScope(step)
+        found = await self._select(query, scope)
         if found.num_rows > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
         return list(map(storing.column_values_as_text, found.columns))
 
     def _planned_values(self, rows: list[list[Expression]], places: list[int], key_at: int) -> list[Texts]:
-        columns, frame = [[KEY_COLUMN, *self.table.columns][place] for place in places], self._bound.frame
-        computes = self._bound.compiled_clause(self.table, "VALUES", partial(inserted_values, rows, columns))
-
-        def value(number: int, at: int) -> str | None:
-            if rows[number][at] is DEFAULT:
-                return self._random_key() if at == key_at else None
-            return cast(str | None, computes[number][at](frame))
-
-        return [[value(number, at) for number in range(len(rows))] for at in range(len(rows[0]))]
+        """The values by column, or none unless the plan computes them all."""
+        cells = self._plan.cells(rows, [[KEY_COLUMN, *self.table.columns][place] for place in places])
+        columns: list[Texts] = [[] for _ in rows[0]]
+        for row, planned in zip(rows, cells, strict=True):
+            for at, (given, cell) in enumerate(zip(row, planned, strict=True)):
+                if given is DEFAULT:
+                    columns[at].append(self._random_key() if at == key_at else None)
+                elif isinstance(cell, Setbacks):
+                    return []
+                else:
+                    columns[at].append(cell)
+        return columns
 
     def _inserted_value_sql(self, given: Expression, is_key: bool) -> str:
         """Returns the SQL for an inserted value. Only the key has a default."""
@@ -160,7 +174,7 @@ class PrefixTableWriter:
         table, places = self.table, self._column_positions(names or self._names[: len(values)])
         rows = self._build_new_rows(places, values)
         keys, excluded = [*dict.fromkeys(key for key, _ in rows)], dict[str, Texts]()
-        taken, read = await self._existing_keys(keys, step, bool(on_conflict and on_conflict.assignments))
+        taken, read = await self._existing_keys(keys, step, on_conflict)
         step.columns.update(places)
         pending = self._transaction.uncommitted_rows(table)
         for key, row in rows:
@@ -185,16 +199,21 @@ class PrefixTableWriter:
             step.lock_conflicting_rows(excluded)
             await self._upsert(step, on_conflict, excluded, read)
 
-    async def _existing_keys(self, keys: list[str], step: StatementStep, updates: bool) -> tuple[set[str], Rows]:
-        """Returns the keys that exist, which counts as a read. A small upsert gets their rows in the same round
-        trip."""
+    async def _existing_keys(
+        self, keys: list[str], step: StatementStep, on_conflict: Update | None
+    ) -> tuple[set[str], Rows]:
+        """Returns the keys that exist, which counts as a read. A small, compiled upsert gets their rows in the same
+        round trip."""
         transaction, reads, read = self._transaction, list[Command](), Rows()
-        pending = transaction.uncommitted_rows(self.table)
-        with suppress(UnsupportedByPlan):
-            reads = prefix_rows.build_read_commands(self.table, keys) if updates and not transaction.is_isolated else []
+        pending, upsert = transaction.uncommitted_rows(self.table), None
+        if on_conflict and on_conflict.assignments and {*on_conflict.assignments} <= {*self._names[1:]}:
+            upsert = self._plan.upsert(on_conflict, self._obstacle(step))
+            commands = upsert.run(lambda _: prefix_rows.build_read_commands(self.table, keys))
+            reads = [] if isinstance(commands, Setbacks) else commands
         found = await transaction.watch_and_read(step, keys, [*((b"EXISTS", key.encode()) for key in keys), *reads])
-        with suppress(UnsupportedByPlan):
-            read = prefix_rows.rows_from_replies(self.table, keys, found[len(keys) :]) if reads else {}
+        if upsert and reads:
+            rows = upsert.run(lambda _: prefix_rows.rows_from_replies(self.table, keys, found[len(keys) :]))
+            read = {} if isinstance(rows, Setbacks) else rows
         taken = [key for key, exists in zip(keys, found, strict=False) if pending.get(key, exists)]
         for some in _key_batches(taken if transaction.is_isolated else []):
             await self._select(
@@ -207,14 +226,18 @@ class PrefixTableWriter:
         where = Expression({}, lambda: f"{same_key} AND ({update.where or 'true'})")
         joined = replace(update, sources=Expression({}, lambda: EXCLUDED), where=where)
         before = len(step.rows)
-        if (matching := await self._matching_by_key(update, excluded, read, step)) is not None:
+        self._assigned_column_positions(update)
+        clause = self._plan.upsert(update, self._obstacle(step))
+        matching = await clause.read(partial(self._match_conflicting_rows, step, excluded, read))
+        if not isinstance(matching, Setbacks):
             await self._change_rows(update, matching, step)
         else:
             whole = uses_whole_table(" ".join(map(str, [*update.assignments.values(), update.where])), self.table.name)
             for keys in [[*excluded]] if whole else _key_batches([*excluded]):
                 local = {EXCLUDED: storing.to_arrow(self.table, {key: excluded[key] for key in keys})}
                 scope = QueryScope(step, local) if whole else self._scope_for_keys(keys, step, local)
-                await self._change_rows(joined, await self._match_by_query(joined, scope, step), step)
+                found = await self._match_by_query(joined, scope._replace(setbacks=matching), step)
+                await self._change_rows(joined, found, step)
         if not update.where and len(step.rows) - before < len(excluded):
             await self._transaction.check_stale_reads(step)  # the row may just have been deleted
             key = next(key for key in excluded if key not in step.rows)
@@ -227,8 +250,11 @@ class PrefixTableWriter:
         await self._change_rows(update, await self._match(update, step), step)
 
     async def _match(self, update: Update, step: StatementStep) -> Matching:
-        matching = await self._matching_by_key(update, {}, {}, step)
-        return matching or await self._match_by_query(update, QueryScope(step), step)
+        self._assigned_column_positions(update)
+        matching = await self._plan.matching(update, self._obstacle(step)).read(partial(self._match_by_key, step))
+        if isinstance(matching, Setbacks):
+            return await self._match_by_query(update, QueryScope(step, setbacks=matching), step)
+        return matching
 
     def _assigned_column_positions(self, update: Update) -> list[int]:
         places = self._column_positions(list(update.assignments))
@@ -236,35 +262,32 @@ class PrefixTableWriter:
             raise SqlError("0A000", "the column key cannot be changed", "insert a new row, and delete the old one")
         return places
 
-    async def _matching_by_key(
-        self, update: Update, excluded: dict[str, Texts], read: Rows, step: StatementStep
-    ) -> Matching | None:
-        """Finds the matching rows by a plan, or returns None if a query is needed, as in isolated transactions. `read`
-        has the rows that the step has already read."""
-        table, transaction = self.table, self._transaction
-        self._assigned_column_positions(update)
-        if transaction.is_isolated or step.locks or update.sources:
-            return None
-        with suppress(UnsupportedByPlan):
-            frame, search = self._bound.frame, None
-            if excluded:
-                build = partial(CompiledSetClause, update, True)
-                plan = StatementPlan(assignments=self._bound.compiled_clause(table, "SET", build, update.alias, True))
-            else:
-                plan = plan_compiled_update(update, self._bound, table)
-                search = cast(IndexSearch, plan.uses[0].finder.searches(None)[0])
-            assert plan.assignments is not None
-            keys = search.index_entry_keys(frame) if search else [*excluded]
-            pending = transaction.uncommitted_rows(table)
-            unread = [key for key in keys if key not in pending and key not in read]
-            replies = await transaction.watch_and_read(step, unread, prefix_rows.build_read_commands(table, unread))
-            read = read | prefix_rows.rows_from_replies(table, unread, replies)
-            rows = {key: row for key in keys if (row := pending[key] if key in pending else read[key]) is not None}
-            rows, new = plan.assignments.apply(frame, search.filter_rows(frame, rows) if search else rows, excluded)
-            old = [[row[at] for row in rows.values()] for at in range(len(table.columns))]
-            self._note_plan(plan, [search] if search else [])
-            return [*rows], old + new
-        return None
+    async def _match_by_key(self, step: StatementStep, plan: StatementPlan) -> Matching:
+        assert plan.assignments is not None
+        frame, search = self._bound.frame, cast(IndexSearch, plan.uses[0].finder.searches(None)[0])
+        rows = search.filter_rows(frame, await self._read_rows(step, search.index_entry_keys(frame), {}))
+        matching = self._assign(plan.assignments, rows, {})
+        self._note_plan(plan, [search])
+        return matching
+
+    async def _match_conflicting_rows(
+        self, step: StatementStep, excluded: dict[str, Texts], read: Rows, assignments: CompiledSetClause
+    ) -> Matching:
+        matching = self._assign(assignments, await self._read_rows(step, [*excluded], read), excluded)
+        self._note_plan(StatementPlan(assignments=assignments), [])
+        return matching
+
+    async def _read_rows(self, step: StatementStep, keys: list[str], read: Rows) -> dict[str, Texts]:
+        """The rows among these keys. `read` has those that the step has already read."""
+        table, pending = self.table, self._transaction.uncommitted_rows(self.table)
+        unread = [key for key in keys if key not in pending and key not in read]
+        replies = await self._transaction.watch_and_read(step, unread, prefix_rows.build_read_commands(table, unread))
+        read = read | prefix_rows.rows_from_replies(table, unread, replies)
+        return {key: row for key in keys if (row := pending[key] if key in pending else read[key]) is not None}
+
+    def _assign(self, assignments: CompiledSetClause, rows: dict[str, Texts], excluded: dict[str, Texts]) -> Matching:
+        rows, new = assignments.apply(self._bound.frame, rows, excluded)
+        return [*rows], [[row[at] for row in rows.values()] for at in range(len(self.table.columns))] + new
 
     async def _match_by_query(self, update: Update, scope: QueryScope, step: StatementStep) -> Matching:
         """The matching rows, whose keys are then marked."""
