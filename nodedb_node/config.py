@@ -458,6 +458,9 @@ class SqlSection(Struct, frozen=True):
     connections_max: Annotated[
         int, Meta(ge=1, le=10_000), describe_setting("connections", "Limit on the node's PostgreSQL connections.")
     ] = 100
+    database_aliases: Annotated[
+        list[str], describe_setting("names", "Further names of the main database, which is called nodedb or postgres.")
+    ] = []
     unload_after_s: Annotated[
         int,
         Meta(ge=0, le=31_536_000),

@@ -49,6 +49,7 @@ JSON_ARRAY_REPLIES = 15  # searches in DIALECT 3 return all values of a path: cs
 KEPT_RULES = 15  # a rename that would end a compaction rule is refused: csrc/commands/cmd_generic.c
 KEY_JOURNALS = 15  # KEYS, DBSIZE and dumps show one moment: workers/frontend/snapshots.py
 SPARED_TABLES = 15  # flushes and eviction leave the rows of SQL tables alone: csrc/store/table_usage.h
+SQL_OBJECTS = 15  # databases, and other definitions that the last release would misread: workers/engines/sql/ddl
 SQL_RULES = 15  # defaults, checks and generated columns record their rules: workers/engines/sql/schema/table.py
 
 

@@ -44,7 +44,7 @@ def again(work: Callable[[], Any]) -> Any:
 
 def connected(node: Node, **options: Any) -> psycopg.Connection[Any]:
     """A name that nobody has is that of `default`, while it needs no password."""
-    given = {"host": "127.0.0.1", "port": node.settings["sql.port"], "user": "default", "dbname": "any"} | options
+    given = {"host": "127.0.0.1", "port": node.settings["sql.port"], "user": "default", "dbname": "nodedb"} | options
     return again(lambda: psycopg.connect(autocommit=True, **given))
 
 
@@ -89,7 +89,7 @@ def test_asyncpg_is_told_the_types_of_its_parameters(node: Node) -> None:
 
     async def ask() -> Any:
         port = node.settings["sql.port"]
-        other = await asyncpg.connect(host="127.0.0.1", port=port, user="default", database="any")
+        other = await asyncpg.connect(host="127.0.0.1", port=port, user="default", database="nodedb")
         try:
             return await other.fetch("SELECT key, price FROM cars WHERE price = ANY($1) LIMIT $2", [6, 7], 5)
         finally:
@@ -105,7 +105,7 @@ def test_users_see_the_tables_that_they_may_read(node: Node) -> None:
         again(lambda: client.execute("CREATE TABLE IF NOT EXISTS seen (a text) WITH (prefix = 'seen:')"))
     admin.execute_command("ACL", "SETUSER", "ann", "on", ">secret", "~seen:*", "+@all")
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
-        psycopg.connect(host="127.0.0.1", port=node.settings["sql.port"], user="ann", password="wrong", dbname="any")
+        psycopg.connect(host="127.0.0.1", port=node.settings["sql.port"], user="ann", password="wrong", dbname="nodedb")
     with connected(node, user="ann", password="secret") as client:
         assert rows(client, "SELECT relname FROM pg_class WHERE relnamespace = 2200") == [("seen",)]
         assert refused(client, "SELECT * FROM hidden") == "42501"

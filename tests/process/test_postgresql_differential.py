@@ -443,7 +443,7 @@ def test_parameters_keep_their_values(servers: list[str]) -> None:
 def test_a_client_that_describes_statements_and_reads_binary_values_gets_the_same(servers: list[str]) -> None:
     async def results(address: str) -> list[Any]:
         given = psycopg.conninfo.conninfo_to_dict(address)
-        client = await asyncpg.connect(database=given.pop("dbname", "any"), **given)
+        client = await asyncpg.connect(database=given.pop("dbname", "nodedb"), **given)
         found = [await client.fetch("SELECT * FROM a WHERE p <= $1 ORDER BY key", Decimal("0.000000000012"))]
         found.append(await client.fetch("SELECT $1::numeric + n FROM a WHERE n = 7", Decimal("0.5")))
         found.append(await client.fetch("SELECT count(*), sum(i) FROM a WHERE d < $1", datetime.date.max))

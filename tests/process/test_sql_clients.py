@@ -60,7 +60,7 @@ def use(port: int, name: str) -> None:
 
 
 def client(program: str, port: int, *arguments: str) -> str:
-    return output(programs() / program, "-h", "127.0.0.1", "-p", port, "-U", "default", *arguments)
+    return output(programs() / program, "-h", "127.0.0.1", "-p", port, "-U", "default", *arguments, PGDATABASE="nodedb")
 
 
 @pytest.mark.parametrize("name", ["pandas", "sqlalchemy"])

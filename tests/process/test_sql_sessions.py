@@ -23,7 +23,7 @@ UPDATE = "UPDATE stock SET n = n + 1 WHERE id = 1"
 
 
 def url(cluster, node, user="default"):
-    return f"postgresql://{user}@127.0.0.1:{cluster.port(node, SQL_PORT_OFFSET)}/shop"
+    return f"postgresql://{user}@127.0.0.1:{cluster.port(node, SQL_PORT_OFFSET)}/nodedb"
 
 
 @pytest.fixture(scope="module")

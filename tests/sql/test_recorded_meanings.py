@@ -4,16 +4,16 @@ import msgspec
 import pytest
 
 from nodedb_node.membership import levels
-from workers.engines.sql.ddl.definitions import SchemaDraft
+from workers.engines.sql.ddl.definitions import DraftContext, SchemaDraft
 from workers.engines.sql.parse import owned_ddl
-from workers.engines.sql.schema.table import Table, rules_at_level
+from workers.engines.sql.schema.table import Table
 
 CREATE = """CREATE TABLE t (a int DEFAULT 1, b int GENERATED ALWAYS AS (a + 1) STORED, plain int,
     CONSTRAINT positive CHECK (a > 0))"""
 
 
 def defined(tables, text, level=levels.OWN):
-    draft, statement = SchemaDraft(tables, rules_at_level(level), "Asia/Tokyo"), owned_ddl.parse(text)
+    draft, statement = SchemaDraft(tables, DraftContext(level, "Asia/Tokyo")), owned_ddl.parse(text)
     if isinstance(statement, owned_ddl.CreateTable):
         draft.create(statement)
     else:

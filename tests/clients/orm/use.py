@@ -164,10 +164,26 @@ for page in ("", "polls/question/", f"polls/question/{question.pk}/change/", "au
 assert browser.post(f"/admin/polls/question/{question.pk}/delete/", {"post": "yes"}).status_code == 302
 assert (Question.objects.count(), Choice.objects.count()) == (1, 0)
 """
+TESTS = """
+from django.test import TestCase, TransactionTestCase
+from django.utils import timezone
+from polls.models import Question
+
+class RolledBack(TestCase):
+    def test_it_begins_empty(self):
+        Question.objects.create(question_text="Why?", pub_date=timezone.now())
+        self.assertEqual(Question.objects.count(), 1)
+
+    test_again = test_it_begins_empty
+
+class Flushed(TransactionTestCase):
+    test_first = test_again = RolledBack.test_it_begins_empty
+"""
+IS_UNTOUCHED = "from polls.models import Question; assert Question.objects.count() == 1"
 
 
 def django_site() -> None:
-    """A new project with Django's own applications, the models of its tutorial, and the admin site."""
+    """A new project with Django's own applications, the models of its tutorial, the admin site and the test runner."""
     from django.core.management import call_command
 
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "HOST": "127.0.0.1"}
@@ -182,6 +198,9 @@ def django_site() -> None:
         Path(home, "polls/models.py").write_text(POLLS)
         environment = os.environ | {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
         subprocess.run([sys.executable, "-c", VISIT], cwd=home, env=environment, check=True)
+        Path(home, "polls/tests.py").write_text(TESTS)
+        for command in (["test", "--noinput"], ["shell", "--command", IS_UNTOUCHED]):
+            subprocess.run([sys.executable, "manage.py", *command], cwd=home, check=True)
 
 
 {"pandas": data_frames, "sqlalchemy": models, "django": django_site}[sys.argv[2]]()

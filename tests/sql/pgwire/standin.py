@@ -22,7 +22,7 @@ from workers.engines.sql.pgwire.pids import SessionNumbers
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
 from workers.engines.sql.session.state import StatementResult
-from workers.engines.sql.wire import Dialect
+from workers.engines.sql.wire import DatabaseListing, Dialect
 
 SCRIPT = """
 CREATE TABLE users AS SELECT 'user:' || i AS key, 'name' || i AS name, i::BIGINT AS age, i * 1.5::DOUBLE AS score,
@@ -107,12 +107,12 @@ async def serve(port, db=None, tls=lambda: None, password=None, only_tls=False, 
             return None
         if password is not None and given != password:
             raise SqlError("28P01", f'password authentication failed for user "{user}"')
-        facts = FactSource(user, connection, numbers, call_worker, None)
+        facts = FactSource(user, connection, numbers, call_worker, None, database)
         return Dispatcher(user, database, Session(db), catalogs, facts)
 
     async def call_worker(request, reply_type):
-        """It answers only the request for the node's state."""
-        return reply_type(0, False)
+        """It answers only the requests for the node's state and its databases."""
+        return reply_type([], {}) if reply_type is DatabaseListing else reply_type(0, False)
 
     async def forward_cancel(request):
         """There is no other server."""

@@ -45,6 +45,7 @@ from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (
     CatalogChange,
     Changes,
+    DatabaseListing,
     Denied,
     Disconnect,
     DrainSessions,
@@ -53,6 +54,7 @@ from workers.engines.sql.wire import (
     GetPortConfig,
     GetTableStats,
     ListChanges,
+    ListDatabases,
     ListSessions,
     ListVisible,
     MayWrite,
@@ -63,6 +65,8 @@ from workers.engines.sql.wire import (
     ReclaimLocks,
     Reload,
     RunCommand,
+    SessionInfo,
+    SessionListing,
     SignalOutcome,
     SignalSession,
     ToSql,
@@ -198,6 +202,15 @@ class Process:
 
     async def apply_level(self) -> int:
         return await self._call_worker(GetApplyLevel(), int)
+
+    async def list_databases(self) -> DatabaseListing:
+        return await self._call_worker(ListDatabases(), DatabaseListing)
+
+    async def list_sessions(self, user: bytes) -> list[SessionInfo]:
+        return (await self._call_worker(ListSessions(user), SessionListing)).sessions
+
+    async def signal_session(self, request: SignalSession) -> SignalOutcome:
+        return await self._call_worker(request, SignalOutcome)
 
     async def uncommitted_ddl_changes(self, block: int) -> Changes:
         return await self._call_worker(ListChanges(block), Changes)

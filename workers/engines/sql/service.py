@@ -6,7 +6,7 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, ClassVar, Protocol, get_args
 
 import msgspec
@@ -14,6 +14,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.clocks.system import now_us
+from nodedb_node.membership import levels
 from nodedb_node.native.engine import AdoptedKind
 from nodedb_node.native.feed import ChangeFeed
 from nodedb_node.native.metrics import IndexRow, publish_table_metrics
@@ -28,6 +29,7 @@ from workers.engines.sql.locks.shortcut import ShortcutServer
 from workers.engines.sql.port_gate import PortGate
 from workers.engines.sql.rights_cache import ChangeCounter
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
+from workers.engines.sql.schema.namespaces import MAIN_NAMES, created_databases, missing_database_error
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session_directory import SessionDirectory
 from workers.engines.sql.statement_counts import map_statement_counts
@@ -41,6 +43,7 @@ from workers.engines.sql.wire import (
     CatalogChange,
     Changes,
     ClaimTables,
+    DatabaseListing,
     Declare,
     Denied,
     Disconnect,
@@ -54,6 +57,7 @@ from workers.engines.sql.wire import (
     GetRights,
     GetTableStats,
     ListChanges,
+    ListDatabases,
     ListSessions,
     ListVisible,
     MayWrite,
@@ -113,6 +117,11 @@ def _user_loses_access(before: User, after: User, table: Table) -> bool:
     )
 
 
+@lru_cache(64)
+def _warn_of_unknown_database(name: str) -> None:
+    log.warning("add this name to [sql] database_aliases, or it is refused after the upgrade", database=name)
+
+
 class SqlService:
     """The worker's SQL service, which delegates to its SQL process."""
 
@@ -145,12 +154,13 @@ class SqlService:
         self.claims = Claims()
         self.locks = LockPlacement(host, peers, self.sidecar, lambda: peers.moments.sequencer.position()[:TERM_BYTES])
         self.directory = SessionDirectory(host, peers, self.gate, self.locks.server)
-        self.rights: Callable[[bytes], Rights]
+        self.rights: Callable[[bytes, str], Rights]
         self.is_mirror: Callable[[], bool]
         # Returns the tables that a user may read.
         self.visible: Callable[[bytes, frozenset[str] | None, int], Awaitable[Visible]]
         self.change: Callable[[CatalogChange], Awaitable[None]]  # raises SqlError
         self.catch_up: Callable[[], Awaitable[None]]  # fetches the leader's catalog; raises ReplyError
+        self.refresh: Callable[[], Awaitable[None]]  # the same, unless the leader does not reply in a moment
         self.may_write: Callable[[MayWrite], Awaitable[Visible]]
         self.note_activity: Callable[[PortActivity], None]
         self.note_denial: Callable[[Denied], None]
@@ -162,7 +172,7 @@ class SqlService:
         self._change_counter.increase()
         self.declared, self.claims = catalog.tables, catalog.claims
         committed = (claim.committed for claim in catalog.claims.values())
-        owned = [table.name for table in (*catalog.tables, *committed) if table and table.is_owned]
+        owned = [table.catalog_name for table in (*catalog.tables, *committed) if table and table.is_owned]
         self.protected_names = owned + [UNDO_LOGS] * bool(owned or catalog.claims)
         self._host.engine.protect_tables(self.protected_names)
         self._tables = [table for table in catalog.tables if table.is_kept_in_memory]
@@ -295,7 +305,7 @@ class SqlService:
         self._poller.poll(metrics, bool(self._tables))
 
     async def _metric_rows(self) -> list[IndexRow]:
-        return [await metrics_row_or_down(table.name, self._metric_row(table)) for table in self._tables]
+        return [await metrics_row_or_down(table.catalog_name, self._metric_row(table)) for table in self._tables]
 
     async def _metric_row(self, table: Table) -> IndexRow:
         left, parts = self.sidecar.vshards_left_to_scan(table.number), VSHARDS // self._host.boot.workers
@@ -311,7 +321,7 @@ class SqlService:
             self.sidecar.spawn(self.sidecar.require_link().call(Unload(table.number), None))
             self.sidecar.suspend(table.number)
         state = index_state(found.full, left)
-        return IndexRow(table.name, state, found.rows, found.refused, found.bytes, left, parts)
+        return IndexRow(table.catalog_name, state, found.rows, found.refused, found.bytes, left, parts)
 
     def _handle_request(self, body: bytes) -> Any:
         match decode(body, ToWorker):
@@ -349,8 +359,10 @@ class SqlService:
                 return self.directory.signal(request)
             case ListSessions():
                 return self.directory.list_sessions(request)
-            case GetRights(user):
-                return self.rights(user)
+            case GetRights(user, database):
+                return self.rights(user, database)
+            case ListDatabases():
+                return self._list_databases()
             case GetNodeState():
                 return NodeState(self._host.boot.started_wall_ms, self.is_mirror())
             case GetPortConfig():
@@ -398,9 +410,32 @@ class SqlService:
     async def _authenticate(self, client: Authenticate) -> AuthResult:
         try:
             self.gate.admit_login()
-            return AuthResult(await self.enter(client))
+            user = await self.enter(client)
+            return AuthResult(user, database=await self._find_database(client) if user else "")
         except SqlError as error:
             return AuthResult("", [error.code, error.message, error.hint])
+
+    @property
+    def _main_names(self) -> list[str]:
+        return [*MAIN_NAMES, *self._host.boot.config.sql.database_aliases]
+
+    async def _list_databases(self) -> DatabaseListing:
+        await self.refresh()
+        return DatabaseListing(self._main_names, created_databases(visible_tables(0, self.declared, self.claims)))
+
+    async def _find_database(self, client: Authenticate) -> str:
+        """The database that a client has named, or nothing for the main one. Raises SqlError."""
+        name = client.database
+        if name in MAIN_NAMES:
+            return ""
+        if name in (await self._list_databases()).created:
+            return name
+        if name in (*self._main_names, client.user):
+            return ""
+        if self.sidecar.cluster_apply_level >= levels.SQL_OBJECTS:
+            raise missing_database_error(name)
+        _warn_of_unknown_database(name[:128])
+        return ""
 
     def _call_lock_table(self, call: LockCall) -> Any:
         """Returns the reply, or an awaitable for it."""
@@ -411,7 +446,7 @@ class SqlService:
     async def _newest_tables(self, names: frozenset[str] | None, block: int | None) -> list[Table]:
         await self.catch_up()
         tables = self.declared if block is None else visible_tables(block, self.declared, self.claims)
-        return [table for table in tables if names is None or table.name.lower() in names]
+        return [table for table in tables if names is None or table.catalog_name.lower() in names]
 
     async def _list_uncommitted_ddl(self, block: int) -> Changes:
         await self.catch_up()

@@ -198,7 +198,7 @@ class GetApplyLevel(Struct, frozen=True, tag="level"):
 
 
 class Visible(Struct, frozen=True, array_like=True):
-    """The tables that a user may read, and the names of all others."""
+    """The tables that a user may read, and the catalog names of all others."""
 
     tables: list[Table]
     hidden: list[str]
@@ -279,6 +279,7 @@ class Denied(Struct, frozen=True, tag="denied"):
     user: bytes
     client: str
     denied: tuple[str, ...]  # as in SqlError
+    database: str = ""
 
 
 class TimedStatement(Struct, frozen=True, array_like=True):
@@ -321,11 +322,21 @@ class GetRights(Struct, frozen=True, tag="rights"):
     """Request what a user may do with the tables, for the catalog. Reply: Rights."""
 
     user: bytes
+    database: str = ""
 
 
 class Rights(Struct, frozen=True):
-    privileges: dict[str, list[str]]  # by table, with PostgreSQL's names
-    may_create: bool  # owned tables of any name
+    privileges: dict[str, list[str]]  # by catalog name, with PostgreSQL's names
+    may_create: bool  # owned tables of any name in the database
+
+
+class ListDatabases(Struct, frozen=True, tag="databases"):
+    """Reply: DatabaseListing."""
+
+
+class DatabaseListing(Struct, frozen=True):
+    main_names: list[str]
+    created: dict[str, Table]  # their definitions, by name
 
 
 class GetNodeState(Struct, frozen=True, tag="node-state"):
@@ -368,6 +379,7 @@ class Authenticate(Struct, frozen=True, tag="enter"):
     password: str | None
     address: str
     local: bool
+    database: str = ""
 
 
 class AuthResult(Struct, frozen=True, array_like=True):
@@ -375,6 +387,7 @@ class AuthResult(Struct, frozen=True, array_like=True):
 
     user: str
     refused: list[str] = []
+    database: str = ""  # empty for the main one
 
 
 class Series(Struct, frozen=True, tag="series"):
@@ -399,6 +412,7 @@ ToWorker = (
     | SignalSession
     | ListSessions
     | GetRights
+    | ListDatabases
     | GetNodeState
     | GetPortConfig
     | PortOpened

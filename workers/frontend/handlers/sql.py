@@ -31,7 +31,8 @@ from workers.engines.sql.parse.scanner import (
 )
 from workers.engines.sql.schema import claims
 from workers.engines.sql.schema.names import name_taken_error
-from workers.engines.sql.schema.table import ENUM, ROWS_PREFIX, Table
+from workers.engines.sql.schema.namespaces import check_namespaces
+from workers.engines.sql.schema.table import ENUM, ROWS_PREFIX, Table, catalog_name
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import (
     CatalogChange,
@@ -77,7 +78,7 @@ class AuthorizedCatalog:
     def _may_run_sql(self, user: bytes) -> bool:
         return self.may_run(user, [b"sql", b""])
 
-    def rights(self, user: bytes) -> Rights:
+    def rights(self, user: bytes, database: str) -> Rights:
         """What the user may do with each table, provided that it may read it."""
         known = self._access.find_user(user)
 
@@ -90,8 +91,8 @@ class AuthorizedCatalog:
         for table in self._service.declared:
             writes = [verb for verb in ALL_WRITES if may_write(table.prefix, table.required_acl_commands([verb]))]
             implied = ["TRUNCATE"] * ("DELETE" in writes) + ["REFERENCES"] * (len(writes) == len(ALL_WRITES))
-            privileges[table.name] = ["SELECT", *writes, *implied]
-        all_rows = ROWS_PREFIX.partition("{")[0]
+            privileges[table.catalog_name] = ["SELECT", *writes, *implied]
+        all_rows = ROWS_PREFIX.partition("{")[0] + catalog_name(database, "")
         return Rights(
             privileges, self._has_prefix_access(user, all_rows, READ) and may_write(all_rows, ["sql", "hset"])
         )
@@ -115,7 +116,7 @@ class AuthorizedCatalog:
         adding = claims.adding_transactions(block, wanted, claimed)
         if known is None or not self._may_run_sql(user):
             raise Refused("NOPERM this user has no permissions to run the 'sql' command")
-        asked = tables if wanted is None else [table for table in tables if table.name.lower() in wanted]
+        asked = tables if wanted is None else [table for table in tables if table.catalog_name.lower() in wanted]
         if known.user.may_access_prefix(b"", READ, "sql"):  # saves a check for each of up to 1,000 tables
             return Visible(asked, [], blocks, adding)
 
@@ -123,12 +124,13 @@ class AuthorizedCatalog:
             if known.user.may_access_prefix(table.prefix.encode(), READ, "sql"):
                 return True
             # An enum is part of the definitions that use it.
-            users = (other for other in tables if any(column.enum == table.name for column in other.columns))
+            neighbours = (other for other in tables if other.database == table.database)
+            users = (other for other in neighbours if any(column.enum == table.name for column in other.columns))
             return table.kind == ENUM and any(map(may_read, users))
 
         seen = [*filter(may_read, asked)]
-        names = {table.name for table in seen}
-        return Visible(seen, [table.name for table in asked if table.name not in names], blocks, adding)
+        names = {table.catalog_name for table in seen}
+        return Visible(seen, [one.catalog_name for one in asked if one.catalog_name not in names], blocks, adding)
 
     async def may_write(self, asked: MayWrite) -> Visible:
         found = await self.visible_tables(asked.user, frozenset([asked.table]), asked.block)
@@ -136,7 +138,7 @@ class AuthorizedCatalog:
         for table in found.tables:
             prefix, commands = table.prefix.encode(), table.required_acl_commands(asked.verbs)
             if known is None or not all(known.user.may_access_prefix(prefix, WRITE, name) for name in commands):
-                return Visible([], [table.name])
+                return Visible([], [table.catalog_name])
         return found
 
     def note_denial(self, asked: Denied) -> None:
@@ -146,7 +148,7 @@ class AuthorizedCatalog:
             self._access.note_denial("command", b"sql", user, asked.client)
         elif asked.denied:
             name, *verbs = asked.denied
-            table = next((one for one in self._service.declared if one.name.lower() == name.lower()), None)
+            table = claims.tables_by_name(self._service.declared).get(catalog_name(asked.database, name).lower())
             prefix, commands = (table.prefix, table.required_acl_commands(verbs)) if table else (name[:-1], ["hset"])
             lacking_commands = [
                 one for one in commands if not known.user.may_access_prefix(prefix.encode(), WRITE, one)
@@ -199,11 +201,12 @@ class AuthorizedCatalog:
     async def _redefine_tables(self, asked: Redefine) -> None:
         for table in (*asked.tables, *asked.removed):
             self._require_read_write_access(asked.user, table)
-        declared = {(one.name, one.origin): one for one in self._service.declared}
+        declared = {(one.catalog_name, one.origin): one for one in self._service.declared}
         for table in asked.tables:
-            if _changes_existing_definition(declared.get((table.name, table.origin)), table):
+            if _changes_existing_definition(declared.get((table.catalog_name, table.origin)), table):
                 self._require_all_rights(asked.user, table)
-        names = [table.name for table in (*asked.tables, *asked.removed)]
+        names = [table.catalog_name for table in (*asked.tables, *asked.removed)]
+        names += [table.namespace_prefix for table in asked.tables if table.version == 1]
         if asked.is_trial:
             claims.check_unclaimed(asked.block, names, self._service.claims)
         else:
@@ -213,13 +216,16 @@ class AuthorizedCatalog:
 
     def _catalog_after_redefine(self, schemas: EngineCatalog, asked: Redefine) -> EngineCatalog:
         for table in asked.tables:
-            old = next((one for one in schemas.tables if one.name.lower() == table.name.lower()), None)
+            old = claims.tables_by_name(schemas.tables).get(table.catalog_name.lower())
             if old is None and table.version == 1:
                 self._check_table_limit(schemas)
             elif old is None or not old.is_owned or (old.origin, old.version + 1) != (table.origin, table.version):
                 raise SqlError("55006", f'another statement has changed "{table.name}" meanwhile', "try again")
             schemas = schemas.with_table_version(table)
-        return schemas.without_tables([table.name for table in asked.removed if table in schemas.tables])
+        for table in asked.tables:
+            if table.version == 1 or table.is_dropped:
+                _check_namespaces(table, schemas, asked.block)
+        return schemas.without_tables([table.catalog_name for table in asked.removed if table in schemas.tables])
 
     def _check_table_limit(self, schemas: EngineCatalog) -> None:
         reserved = [name for name, claim in schemas.claims.items() if claim.committed]  # a rollback needs their room
@@ -259,6 +265,7 @@ class AuthorizedCatalog:
                 return schemas
             raise name_taken_error("42P07", "relation", table.name, taken.name)
         self._check_table_limit(schemas)
+        _check_namespaces(table, schemas, 0)
         if table.is_kept_in_memory and not self._service.sidecar.has_valid_paths(table):
             raise SqlError("22023", "a column's PATH is not a valid JSONPath")
         return schemas.with_table(table)
@@ -274,6 +281,12 @@ class AuthorizedCatalog:
             elif not wanted.if_there:
                 raise SqlError("42P01", f'table "{name}" does not exist')
         return schemas.without_tables(wanted.names)
+
+
+def _check_namespaces(changed: Table, schemas: EngineCatalog, block: int) -> None:
+    restorable = [claim.committed for claim in schemas.claims.values() if claim.committed and claim.block != block]
+    others = [table for table in (*schemas.tables, *restorable) if table.catalog_name != changed.catalog_name]
+    check_namespaces(changed, others)
 
 
 def _changes_existing_definition(old: Table | None, new: Table) -> bool:
@@ -339,7 +352,8 @@ async def _table_names(ctx: HandlerContext) -> bytes:
     """Lists the tables from the worker's own catalog, without starting the SQL process."""
     if why := missing_package_error(always=SQL):
         return resp.error(why)
-    names = sorted(table.name for table in (await ctx.sql.visible(ctx.user, None, 0)).tables if table.is_table)
+    tables = (await ctx.sql.visible(ctx.user, None, 0)).tables
+    names = sorted(table.name for table in tables if table.is_table and not table.database)
     return resp.encode([[name] for name in ("name", *names)], ctx.resp)
 
 

@@ -19,9 +19,8 @@ from msgspec import structs
 
 from workers.engines.sql.ddl.batches import retry_transient
 from workers.engines.sql.ddl.leases import PUBLICATION
-from workers.engines.sql.locks.session_locks import WHOLE_TRANSACTION, SessionLocks, table_lock_name
+from workers.engines.sql.locks.session_locks import WHOLE_TRANSACTION, SessionLocks
 from workers.engines.sql.locks.table import Strength
-from workers.engines.sql.schema.claims import tables_by_name
 from workers.engines.sql.schema.owned_keys import fences_prefix, sequence_keys
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.fences import bump_schema_fences
@@ -134,7 +133,7 @@ class DdlTransactionBlock:
         await self.claim_tables(names - self._readable)
         self._has_changed, counters = True, await self._sequence_keys(asked.tables)
         await self._catalog.change_catalog(asked)
-        self._exclusive.update(tables_by_name(asked.tables))
+        self._exclusive.update(table.name.lower() for table in asked.tables)
         if new := await self._sequence_keys(asked.tables) - counters:
             await self._run_with_key_client(partial(self.log.record, commands=[(b"INCR", key.encode()) for key in new]))
 
@@ -189,7 +188,7 @@ class DdlTransactionBlock:
         new or stricter."""
         if not (names := wanted - (self._exclusive if allows_reads else self._exclusive - self._readable)):
             return False
-        await self._locks.acquire(dict.fromkeys(map(table_lock_name, names), Strength.UPDATE), WHOLE_TRANSACTION)
+        await self._locks.acquire(dict.fromkeys(map(self._locks.table_lock, names), Strength.UPDATE), WHOLE_TRANSACTION)
         if fenced := [name for name in self._transaction.fenced if name.lower() in names]:
             # The claim gives the tables new versions, after which the marks of their fences cannot be renewed.
             await self._transaction.check_prefixes(

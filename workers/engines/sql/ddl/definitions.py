@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
+from nodedb_node.membership import levels
 from workers.engines.sql.ddl.computed import check_computed_parts, check_unused_by_expressions, generated_from
 from workers.engines.sql.ddl.constant_times import with_offsets
 from workers.engines.sql.ddl.type_changes import changed_enum_labels, check_enum_labels, conversion_expression
@@ -54,7 +55,6 @@ from workers.engines.sql.parse.stored_expressions import (
 from workers.engines.sql.schema.names import name_taken_error, spelling_hint
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import (
-    CURRENT_RULES,
     ENUM,
     INDEX,
     INTEGERS,
@@ -72,6 +72,8 @@ from workers.engines.sql.schema.table import (
     RecordedIndex,
     SequenceOptions,
     Table,
+    catalog_name,
+    rules_at_level,
 )
 
 PARTS_MAX = 64  # the most indexes, and the most checks, of one table
@@ -91,12 +93,28 @@ class SequenceCounterChange(NamedTuple):
     counter: int | None = None  # None continues from the current value
 
 
+class DraftContext(NamedTuple):
+    """What decides a new definition, besides its statement."""
+
+    apply_level: int = levels.OWN
+    zone: str = "UTC"  # of constant times
+    database: str = ""
+
+    def require_level(self, what: str) -> None:
+        """Raises SqlError while a node of the last release may be in the cluster."""
+        if self.apply_level < levels.SQL_OBJECTS:
+            raise SqlError("0A000", f"{what} needs a finished upgrade", "run nodedb-node upgrade finish")
+
+
+DEFAULT_CONTEXT = DraftContext()
+
+
 class SchemaDraft:
     """A working copy of all definitions, which a statement changes. Methods raise SqlError."""
 
-    def __init__(self, tables: Iterable[Table], rules: int = CURRENT_RULES, zone: str = "UTC") -> None:
-        """New expressions record these rules, and their constant times are in this zone."""
-        self._rules, self._zone = rules, zone
+    def __init__(self, tables: Iterable[Table], context: DraftContext = DEFAULT_CONTEXT) -> None:
+        """The tables are those of one database."""
+        self._context, self._rules, self._zone = context, rules_at_level(context.apply_level), context.zone
         self._before = {table.name.lower(): table for table in tables}
         self._tables = dict(self._before)
         self._used_enums = set[str]()  # used enums count as changed, which locks their labels
@@ -221,11 +239,17 @@ class SchemaDraft:
         if not {*":{}"}.isdisjoint(name):
             raise SqlError("42602", "a table's name is part of its keys, and cannot contain a colon or braces")
 
+    def _rows_prefix(self, name: str) -> str:
+        return ROWS_PREFIX.format(catalog_name(self._context.database, name))
+
     def create(self, wanted: CreateTable) -> None:
         self._check_name_unused(wanted.name, wanted.kind)
-        if not wanted.columns:
+        table = Table(wanted.name, 0, wanted.kind, self._rows_prefix(wanted.name), [], version=1)
+        if table.is_namespace:
+            self._context.require_level(f"a {wanted.kind}")
+        elif not wanted.columns:
             raise unsupported_error("a table without columns")
-        self._update_table(Table(wanted.name, 0, wanted.kind, ROWS_PREFIX.format(wanted.name), [], version=1))
+        self._update_table(table, database=self._context.database)
         for column in wanted.columns:
             self._add_column(self.require_owned_table(wanted.name), AddColumn(column, []))
         for column in wanted.columns:
@@ -262,7 +286,7 @@ class SchemaDraft:
         self._check_name_unused(name, table.kind)
         columns = [_with_sequence_name(table, column) for column in table.columns]
         renamed = _with_expressions(structs.replace(table, name=name, columns=columns), without_table_names)
-        self._update_table(renamed, prefix=ROWS_PREFIX.format(name), version=1)
+        self._update_table(renamed, prefix=self._rows_prefix(name), version=1)
         self._update_table(table, is_dropped=True, foreign_keys=[], referrers=[])
         for other in self.tables:
             self._update_table(other, foreign_keys=in_keys(other.foreign_keys), referrers=in_keys(other.referrers))

@@ -54,7 +54,7 @@ class IndexChecker:
             await batches.run_over_prefix(table, table.prefix, self._find_missing_entries)
         for index in self._indexes:
             await batches.run_over_prefix(
-                table, index_prefix(table.name, index.number), partial(self._find_stray_entries, index)
+                table, index_prefix(table, index.number), partial(self._find_stray_entries, index)
             )
         for name, ordered in self._ordered.items():
             for bucket in ordered.buckets:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.locks.session_locks import LOCK_TIMEOUT, SessionLocks, Wanted, table_lock_name
+from workers.engines.sql.locks.session_locks import LOCK_TIMEOUT, SessionLocks, Wanted
 from workers.engines.sql.locks.table import Strength
 
 PUBLICATION = 1 << 30  # a step after all of the transaction's, so that its locks can be released alone
@@ -21,10 +21,10 @@ QUEUED_S = 1.0  # how long CONCURRENTLY holds new writers back at a time
 YIELDED_S, POLL_S = 4.0, 0.1  # how long it then lets them pass, and how often it meanwhile looks for a free moment
 
 
-def locks_for_change(names: Iterable[str]) -> Wanted:
+def locks_for_change(locks: SessionLocks, names: Iterable[str]) -> Wanted:
     """What a change holds from start to end. Changes of one table queue for the first lock, since each would wait
     for the other's lease. The second keeps blocks away."""
-    tables = sorted(map(table_lock_name, names))
+    tables = sorted(map(locks.table_lock, names))
     return {f"definition of {one}": Strength.UPDATE for one in tables} | dict.fromkeys(tables, Strength.SHARE)
 
 
@@ -36,7 +36,8 @@ class LeaseDrain:
 
     async def begin(self, names: Iterable[str]) -> None:
         """Returns when these tables have no writers. New ones wait until `end`. Raises SqlError."""
-        wanted = dict.fromkeys(sorted(map(table_lock_name, names)), Strength.NO_KEY_UPDATE)  # ACCESS SHARE may stay
+        strength = Strength.NO_KEY_UPDATE  # ACCESS SHARE may stay
+        wanted = dict.fromkeys(sorted(map(self._locks.table_lock, names)), strength)
         if not self._is_concurrent:
             await self._locks.acquire(wanted, PUBLICATION)
             return

@@ -19,7 +19,7 @@ from typing import Protocol
 from msgspec import structs
 
 from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
-from workers.engines.sql.ddl.definitions import SchemaDraft
+from workers.engines.sql.ddl.definitions import DraftContext, SchemaDraft
 from workers.engines.sql.ddl.leases import LeaseDrain
 from workers.engines.sql.ddl.primary_keys import RowRenamer
 from workers.engines.sql.ddl.rebuild import TableRebuilder
@@ -93,13 +93,13 @@ class SchemaChanger:
         batches: BatchRunner,
         select: Select,
         dialect: Dialect,
-        rules: int,
+        context: DraftContext,
         settle: Settle,
         drain: LeaseDrain,
         commits_at_once: bool,
     ) -> None:
-        """rules: those that new expressions record. commits_at_once: the statement is its whole transaction."""
-        self._rules, self._commits_at_once = rules, commits_at_once
+        """commits_at_once: the statement is its whole transaction."""
+        self._context, self._commits_at_once = context, commits_at_once
         self._catalog, self._user, self._batches = catalog, user, batches
         self._select, self._dialect, self._settle, self._drain = select, dialect, settle, drain
 
@@ -109,7 +109,7 @@ class SchemaChanger:
 
     async def _load_draft(self) -> SchemaDraft:
         tables = await retry_transient(partial(self._catalog.latest_definitions, None))
-        return SchemaDraft(tables, self._rules, self._dialect.zone)
+        return SchemaDraft(tables, self._context)
 
     async def _publish_definitions(self, tables: Sequence[Table]) -> list[Table]:
         """Stores the next versions of these tables at a moment when no transaction writes them, and returns them."""
@@ -224,14 +224,25 @@ class SchemaChanger:
         for sequence in of_columns:
             draft.drop_column_sequence(sequence, wanted.cascades)
         draft.drop([table.name for table in owned if not table.is_dropped], wanted.cascades)
-        changes = draft.changes + [(table, table) for table in owned if table.is_dropped]
+        await self._publish_drop(draft, [table for table in owned if table.is_dropped])
+        return [name for name, table in named.items() if table is not None and not table.is_owned]
+
+    async def drop_all(self) -> None:
+        """Empties the database."""
+        tables = await retry_transient(partial(self._catalog.latest_definitions, None))
+        draft = SchemaDraft(tables, self._context)
+        draft.drop([table.name for table in draft.tables], cascades=True)
+        await self._publish_drop(draft, [table for table in tables if table.is_dropped])
+
+    async def _publish_drop(self, draft: SchemaDraft, unfinished: list[Table]) -> None:
+        """unfinished: tables that an earlier statement has dropped without deleting all their keys."""
+        changes = draft.changes + [(table, table) for table in unfinished]
         if changes:
             await self._catalog.redefine(Redefine(self._user, [after for _, after in changes], is_trial=True))
             await self._settle([after.name for _, after in changes], bool(draft.changes))
             published = await self._publish_definitions([after for _, after in changes])
             if not self._in_transaction_block:
                 await self.clean_up({new.name: (old, new) for (old, _), new in zip(changes, published, strict=True)})
-        return [name for name, table in named.items() if table is not None and not table.is_owned]
 
     async def clean_up(self, changes: Changes) -> None:
         """Deletes the keys that committed changes have left without a use."""
@@ -421,7 +432,7 @@ class SchemaChanger:
         sequences = sequence_keys(before) - sequence_keys(table)
         with suppress(TableRedefined):  # nothing reads what is left, and DROP TABLE deletes it
             for number in (numbers | upgraded) - without_sets - {0}:
-                await self._batches.delete_prefix(table, index_prefix(table.name, number))
+                await self._batches.delete_prefix(table, index_prefix(table, number))
             await self._batches.delete_keys(table, [*sequences, *buckets])
 
     # ---- existing rows ----

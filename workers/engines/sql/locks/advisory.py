@@ -68,9 +68,9 @@ class AdvisoryQuery:
         values = (column[0].as_py() for column in found.columns)
         for call in self.calls:
             key = [next(values) for _ in _typed_lock_keys(call)]
+            lock = locks.advisory_lock(key)
             _replace_call(
-                call,
-                None if None in key else await _run_lock_function(locks, _function_name(call), f"advisory {key}", step),
+                call, None if None in key else await _run_lock_function(locks, _function_name(call), lock, step)
             )
         return postgres.deparse(self._tree)
 

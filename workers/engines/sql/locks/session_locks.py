@@ -18,6 +18,7 @@ from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import CALL_S, LOCKS_MAX, LockClient, Request
 from workers.engines.sql.locks.table import Acquire, Outcome, Owner, Strength
 from workers.engines.sql.reversible import ReversibleChanges
+from workers.engines.sql.schema.table import catalog_name
 
 Wanted = Mapping[str, Strength]  # lock modes by lock name
 
@@ -42,11 +43,6 @@ def change_lock_name(key: str) -> str:
     return f"change of {key_lock_name(key)}"
 
 
-def table_lock_name(table: str) -> str:
-    """Returns the name of a table's lock, which is shared for writes and exclusive for DDL."""
-    return f"table {table.lower()}"
-
-
 class GrantedRequest(NamedTuple):
     step: int
     request: Request
@@ -57,8 +53,9 @@ class GrantedRequest(NamedTuple):
 class SessionLocks:
     """Acquires and releases the locks of one session. Methods raise SqlError."""
 
-    def __init__(self, client: LockClient, patience_s: float) -> None:
+    def __init__(self, client: LockClient, patience_s: float, database: str = "") -> None:
         """patience_s: how long the lock table may be silent."""
+        self._database = database
         self._client, self._session, self.patience_s = client, next(client.numbers), max(patience_s, CALL_S)
         self.timeout_ms = 0  # lock_timeout
         self.progress_restarts_timeout = False
@@ -81,6 +78,13 @@ class SessionLocks:
     @property
     def is_waiting(self) -> bool:
         return self._woken is not None
+
+    def table_lock(self, table: str) -> str:
+        """Returns the name of a table's lock, which is shared for writes and exclusive for DDL."""
+        return f"table {catalog_name(self._database, table).lower()}"
+
+    def advisory_lock(self, key: list[int]) -> str:
+        return f"advisory {catalog_name(self._database, str(key))}"
 
     def begin_statement(self, timeout_ms: int) -> None:
         self.waited_s = 0.0

@@ -44,6 +44,8 @@ class Kind(Enum):
     TRUNCATE = ("TRUNCATE",), Trait.WRITES_ROWS
     CREATE_OR_ALTER = ("CREATE", "ALTER"), Trait.DEFINES | Trait.IS_EXTENDED
     OTHER_DEFINITION = ("DROP", "REINDEX", "COMMENT", "DO"), Trait.DEFINES
+    CREATE_DATABASE = ("CreatedbStmt",), Trait.DEFINES
+    DROP_DATABASE = ("DropdbStmt",), Trait.DEFINES
     CHECK = ("CHECK",), Trait.GIVES_ROWS | Trait.IS_EXTENDED
     MAINTENANCE = ("VACUUM", "ANALYZE"), Trait.NONE
     LOCK = ("LOCK",), Trait.NONE

@@ -70,7 +70,7 @@ UUID_EXTENSIONS = {"uuid-ossp": "uuid_generate_v4", "pgcrypto": "gen_random_uuid
 NO_OWNERS = "OWNER TO has no effect: objects have no owner, and ACL SETUSER grants the rights"
 NO_STATISTICS = "extended statistics are not kept: the planner does not use them"
 UNCOMMENTED = {"SCHEMA": "a schema", "INDEX": "an index", "TABCONSTRAINT": "a constraint", "SEQUENCE": "a sequence"}
-UNCOMMENTED |= {"TYPE": "a type", "STATISTIC_EXT": "statistics"}
+UNCOMMENTED |= {"TYPE": "a type", "DATABASE": "a database", "STATISTIC_EXT": "statistics"}
 ACTIONS = {"c": CASCADE, "n": SET_NULL, "d": SET_DEFAULT}
 UNLESS_DUPLICATE = "; EXCEPTION WHEN DUPLICATE_OBJECT THEN NULL ; END"
 TIMINGS = {  # attributes that follow a column constraint as separate nodes
@@ -275,6 +275,8 @@ def parse_without_effect(statement: postgres.Statement) -> tuple[str, str] | Non
             return "CREATE SCHEMA", 'schema "public" already exists, skipping'
         case {"AlterOwnerStmt": {"objectType": "OBJECT_SCHEMA", "object": {"String": {"sval": "public"}}}}:
             return "ALTER SCHEMA", NO_OWNERS
+        case {"AlterOwnerStmt": {"objectType": "OBJECT_DATABASE"}}:
+            return "ALTER DATABASE", NO_OWNERS
         case {"CreateExtensionStmt": {"extname": name}} if name in UUID_EXTENSIONS:
             return "CREATE EXTENSION", f"{UUID_EXTENSIONS[name]}() is built in; the rest of {name} is not available"
         case {"CommentStmt": {"objtype": "OBJECT_EXTENSION", "object": name}} if (

@@ -34,6 +34,7 @@ from workers.engines.sql.schema.table import (
     BUCKETS,
     BY_DEFAULT,
     CASCADE,
+    DATABASE,
     ENUM,
     PLAIN_NUMERIC,
     PRIMARY,
@@ -69,7 +70,7 @@ RESERVED = re.compile(  # the reserved words that are common as names
 def build_catalog_rows(tables: Tables, qualifier: str = "") -> Iterator[Row]:
     """Yields the catalog rows of all tables. `qualifier` prefixes names for a session without a search path."""
     defined = {name: table_definition_from_schema(schema) for name, schema in tables.items()}
-    oids = {name: _table_oid(table, place) for place, (name, table) in enumerate(defined.items())}
+    oids = {name: table_oid(table, place) for place, (name, table) in enumerate(defined.items())}
     for one in column_sequences(filter(None, defined.values())):
         place = one.table.columns.index(one.column) + 1
         oids.setdefault(one.name.lower(), oids[one.table.name] + (SEQUENCE_OIDS + place) * one.table.is_table)
@@ -77,12 +78,12 @@ def build_catalog_rows(tables: Tables, qualifier: str = "") -> Iterator[Row]:
         yield from _Relation(name, defined[name], oids, tables, qualifier).rows()
 
 
-def _table_oid(table: Table | None, place: int = 0) -> int:
+def table_oid(table: Table | None, place: int = 0) -> int:
     return FIRST_OID + ((table.origin or table.number) % TABLE_IDS if table else place) * OIDS_PER_TABLE
 
 
 def definitions_by_oid(tables: Tables) -> dict[int, Table]:
-    return {_table_oid(table): table for table in map(table_definition_from_schema, tables.values()) if table}
+    return {table_oid(table): table for table in map(table_definition_from_schema, tables.values()) if table}
 
 
 def table_definition_from_schema(schema: pa.Schema) -> Table | None:
@@ -169,6 +170,8 @@ class _Relation:
 
     def rows(self) -> Iterator[Row]:
         table = self._table
+        if table.kind == DATABASE:  # live_facts.py lists those
+            return
         if not table.is_table:
             yield from self._enum_rows() if table.kind == ENUM else self._sequence_rows(self._oid, table.columns[0])
             return

@@ -119,6 +119,7 @@ pg_stat_activity datid:o datname pid:i leader_pid:i usesysid:o usename applicati
 pg_locks locktype database:o relation:o page:i tuple:i virtualxid transactionid classid:o objid:o objsubid:i
  virtualtransaction pid:i mode granted:b fastpath:b waitstart:t key
 pg_settings name setting unit category short_desc context vartype source
+databases database_oid:o database_name
 sizes sized own_bytes:l indexes_bytes:l
 """
 
@@ -135,10 +136,10 @@ column_privileges grantor grantee table_catalog table_schema table_name column_n
 """
 
 VIEWS = """
-pg.pg_database AS SELECT CAST(1 AS UINTEGER) AS oid, getvariable('database') AS datname, CAST(10 AS UINTEGER) AS
+pg.pg_database AS SELECT database_oid AS oid, database_name AS datname, CAST(10 AS UINTEGER) AS
   datdba, 6 AS encoding, 'c' AS datlocprovider, false AS datistemplate, true AS datallowconn, -1 AS datconnlimit, 0
   AS datfrozenxid, 0 AS datminmxid, 1663 AS dattablespace, 'C' AS datcollate, 'C' AS datctype, NULL AS daticulocale,
-  NULL AS datcollversion, CAST(NULL AS VARCHAR[]) AS datacl;
+  NULL AS datcollversion, CAST(NULL AS VARCHAR[]) AS datacl FROM pg.databases;
 pg.pg_authid AS SELECT CAST(10 AS UINTEGER) AS oid, getvariable('user') AS rolname, false AS rolsuper, true AS
   rolinherit, false AS rolcreaterole, false AS rolcreatedb, true AS rolcanlogin, false AS rolreplication, -1 AS
   rolconnlimit, '********' AS rolpassword, CAST(NULL AS TIMESTAMPTZ) AS rolvaliduntil, false AS rolbypassrls,
@@ -188,8 +189,8 @@ info.referential_constraints AS SELECT COLUMNS('^constraint_'), table_catalog AS
   delete_rule FROM pg.constraints c WHERE contype = 'f';
 info.check_constraints AS SELECT COLUMNS('^constraint_'), conbin AS check_clause FROM pg.constraints WHERE contype =
   'c';
-pg.pg_stat_database AS SELECT 1 AS datid, getvariable('database') AS datname, getvariable('session_count')::INTEGER AS
-  numbackends;
+pg.pg_stat_database AS SELECT oid AS datid, datname, coalesce(from_json(getvariable('session_counts')::VARCHAR,
+  '"MAP(VARCHAR, INTEGER)"')[datname], 0) AS numbackends FROM pg.pg_database;
 info.schemata AS SELECT getvariable('database') AS catalog_name, nspname AS schema_name, getvariable('user') AS
   schema_owner, CAST(NULL AS VARCHAR) AS default_character_set_catalog, CAST(NULL AS VARCHAR) AS
   default_character_set_schema, CAST(NULL AS VARCHAR) AS default_character_set_name, CAST(NULL AS VARCHAR) AS
@@ -335,7 +336,8 @@ pg_total_relation_size(x) AS stored_bytes(x, 1, 1);
 pg_relation_size(x) AS stored_bytes(x, 1, 0), (x, fork) AS stored_bytes(x, 1, 0) * (fork = 'main')::INTEGER;
 pg_table_size(x) AS stored_bytes(x, 1, 0);
 pg_indexes_size(x) AS stored_bytes(x, 0, 1);
-pg_database_size(x) AS getvariable('database_bytes')::BIGINT;
+pg_database_size(x) AS CASE WHEN x::VARCHAR IN (getvariable('database'), getvariable('database_oid'))
+  THEN getvariable('database_bytes')::BIGINT END;
 pg_size_pretty(x) AS pretty_size(x::BIGINT);
 is_own_role(x) AS x::VARCHAR IN ('10', getvariable('user'));
 for_role(x, answer) AS CASE WHEN is_own_role(x) THEN answer WHEN x::VARCHAR = 'public' THEN false WHEN x IS NOT NULL

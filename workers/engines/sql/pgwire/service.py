@@ -40,7 +40,7 @@ class PortBackend:
         self._catalogs = CatalogCache()
 
     async def log_in(self, user: str, database: str, password: str | None, connection: Connection) -> Dispatcher | None:
-        request = Authenticate(user, password, connection.client_host, connection.is_local)
+        request = Authenticate(user, password, connection.client_host, connection.is_local, database)
         try:
             result: AuthResult = await self._link.call(request, AuthResult)
         except Refused as error:
@@ -49,8 +49,11 @@ class PortBackend:
             raise SqlError(*result.refused)
         if not result.user:
             return None
-        facts = FactSource(result.user, connection, self._numbers, self._call_worker, self._read_keys)
-        return Dispatcher(result.user, database, Session(self._node, result.user.encode()), self._catalogs, facts)
+        facts = FactSource(
+            result.user, connection, self._numbers, self._call_worker, self._read_keys, database, result.database
+        )
+        session = Session(self._node, result.user.encode(), result.database)
+        return Dispatcher(result.user, database, session, self._catalogs, facts)
 
     async def forward_cancel(self, request: SignalSession) -> None:
         with suppress(Refused):  # the protocol has no reply to a cancel request

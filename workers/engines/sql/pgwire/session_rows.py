@@ -34,14 +34,17 @@ def timestamp_text(seconds: float) -> str | None:
     return datetime.fromtimestamp(seconds, UTC).isoformat() if seconds else None
 
 
-def activity_rows(listing: SessionListing, user: str) -> list[Row]:
+def activity_rows(listing: SessionListing, user: str, database_oids: Mapping[str, int]) -> list[Row]:
     awaited = {lock.owner: _lock_type(lock) for lock in listing.locks or () if not lock.is_granted}
-    return [_activity_row(session, awaited, user) for session in listing.sessions if listing.shows(session)]
+    return [
+        {"datid": database_oids.get(session.database, DATABASE_OID)} | _activity_row(session, awaited, user)
+        for session in listing.sessions
+        if listing.shows(session)
+    ]
 
 
 def _activity_row(session: SessionInfo, awaited: Mapping[Owner, str], user: str) -> Row:
     row = {
-        "datid": DATABASE_OID,
         "datname": session.database,
         "pid": session.pid,
         "usesysid": OWNER if session.user == user else None,  # the catalog has no other role
@@ -73,15 +76,16 @@ def blocking_pids(listing: SessionListing) -> dict[int, list[int]]:
     return {session.pid: [pids.get(owner, 0) for owner in blockers[session.owner]] for session in waiters}
 
 
-def lock_rows(listing: SessionListing, tables: Mapping[int, Table]) -> list[Row]:
+def lock_rows(listing: SessionListing, tables: Mapping[int, Table], database_oids: Mapping[str, int]) -> list[Row]:
     """`tables` are those that the user may read, by object id."""
     sessions = {session.owner: session for session in listing.sessions}
-    oids = {table.name.lower(): oid for oid, table in tables.items()}
+    oids = {table.catalog_name.lower(): oid for oid, table in tables.items()}
     rows = list[Row]()
     for lock in dict.fromkeys(listing.locks or ()):
         session = sessions.get(lock.owner)
         if listing.shows(session):
-            row = {"locktype": _lock_type(lock), "database": DATABASE_OID, "pid": session and session.pid}
+            database = database_oids.get(session.database if session else "", DATABASE_OID)
+            row = {"locktype": _lock_type(lock), "database": database, "pid": session and session.pid}
             row |= {"granted": lock.is_granted, "fastpath": False}
             rows.append(row | _locked_object(lock, tables, oids))
     return rows
@@ -101,7 +105,7 @@ def _locked_object(lock: ListedLock, tables: Mapping[int, Table], oids: Mapping[
         case "block":
             return {"transactionid": subject, "mode": mode}
         case "advisory":
-            numbers = json.loads(subject)
+            numbers = json.loads(subject.rpartition("/")[2])
             high = numbers[0] if len(numbers) == 2 else numbers[0] >> 32
             return {"classid": high & UNSIGNED, "objid": numbers[-1] & UNSIGNED, "objsubid": len(numbers), "mode": mode}
     oid = next((oid for oid, table in tables.items() if kind == "key" and _has_key(table, subject)), None)

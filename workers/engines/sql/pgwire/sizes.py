@@ -42,7 +42,7 @@ async def measure_tables(tables: Collection[Table], call: Call) -> Sizes:
         indexes_bytes = 0
         for index in table.indexes:
             size = await _size_of_keys([*map(str.encode, bucket_keys(table, index.number, index.buckets))], call)
-            size += sizes[index_prefix(table.name, index.number)] if index.number else 0
+            size += sizes[index_prefix(table, index.number)] if index.number else 0
             relations.append({"sized": index.name, "own_bytes": size, "indexes_bytes": 0})
             indexes_bytes += size
         relations.append({"sized": table.name, "own_bytes": sizes[table.prefix], "indexes_bytes": indexes_bytes})
@@ -51,7 +51,7 @@ async def measure_tables(tables: Collection[Table], call: Call) -> Sizes:
 
 
 def _prefixes_of(table: Table) -> list[str]:
-    return [table.prefix, *(index_prefix(table.name, index.number) for index in table.indexes)]
+    return [table.prefix, *(index_prefix(table, index.number) for index in table.indexes)]
 
 
 def _outermost(prefixes: set[str]) -> Iterator[str]:

@@ -116,7 +116,7 @@ class ComputedKeyBuilder(IndexKeyBuilder):
     """The keys of a unique index with WHERE or lower()."""
 
     def __init__(self, table: Table, index: Index) -> None:
-        super().__init__(table, index.columns, index_prefix(table.name, index.number))
+        super().__init__(table, index.columns, index_prefix(table, index.number))
         self._lowered = index.lowered
         self._test = _compile_condition(index.condition, table.name, tuple(table.columns)) if index.condition else None
         for column in (self.columns[at] for at in index.lowered):
@@ -139,7 +139,7 @@ def key_builder(table: Table, index: Index) -> IndexKeyBuilder:
     """Raises SqlError for an index that the table cannot have."""
     if index.is_computed:
         return ComputedKeyBuilder(table, index)
-    return IndexKeyBuilder(table, index.columns, index_prefix(table.name, index.number))
+    return IndexKeyBuilder(table, index.columns, index_prefix(table, index.number))
 
 
 def _shape(node: Any) -> Any:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
+from workers.engines.sql.locks.session_locks import SessionLocks
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.postgres import Statement, find_nodes, table_name
 from workers.engines.sql.txn.transaction import StatementStep, Transaction
@@ -29,6 +29,6 @@ async def lock_tables(
     for relation in find_nodes(statement.fields, "RangeVar"):
         name = table_name(relation)
         await permitted(name, ["UPDATE"] * (strength is not Strength.KEY_SHARE))
-        if not await locks.acquire({table_lock_name(name): strength}, len(transaction.steps), waits):
+        if not await locks.acquire({locks.table_lock(name): strength}, len(transaction.steps), waits):
             raise SqlError("55P03", f'could not obtain lock on relation "{name}"')
     transaction.add_step(StatementStep())

@@ -24,7 +24,7 @@ from workers.engines.sql.locks.clauses import (
     plan_row_locks,
 )
 from workers.engines.sql.locks.client import LOCKS_MAX
-from workers.engines.sql.locks.session_locks import SessionLocks, Wanted, key_lock_name, table_lock_name
+from workers.engines.sql.locks.session_locks import SessionLocks, Wanted, key_lock_name
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.locking import locking_clauses
@@ -71,7 +71,7 @@ class RowLocker:
             self._views = {source.view: LockedView(source.table) for one in found for source in one.sources}
             for table in sorted({view.table for view in self._views.values()}):
                 await self._permitted(table, ["UPDATE"])
-                await self._locks.acquire({table_lock_name(table): Strength.SHARE}, self._number)
+                await self._locks.acquire({self._locks.table_lock(table): Strength.SHARE}, self._number)
             for selection in found:
                 await self._lock_selection(selection)
         except UntraceableRows:
@@ -95,7 +95,7 @@ class RowLocker:
         await self._permitted(table, ["UPDATE"])
         strength = STRENGTHS[statement.fields["lockingClause"][0]["LockingClause"]["strength"]]
         names = map(key_lock_name, keys if "sortClause" in statement.fields else sorted(keys))
-        return {table_lock_name(table): Strength.SHARE} | dict.fromkeys(names, strength)
+        return {self._locks.table_lock(table): Strength.SHARE} | dict.fromkeys(names, strength)
 
     async def can_read_unlocked(self, statement: postgres.Statement, table: str, keys: list[str]) -> bool:
         """In autocommit the locks would end with the query. So it is enough that they are free before it reads."""
@@ -120,7 +120,7 @@ class RowLocker:
             return await self._locks.acquire({key_lock_name(key): strength for key, _ in rows}, self._number, False)
 
         await self._permitted(table.name.lower(), ["UPDATE"])
-        await self._locks.acquire({table_lock_name(table.name): Strength.SHARE}, self._number)
+        await self._locks.acquire({self._locks.table_lock(table.name): Strength.SHARE}, self._number)
         claimed, held, spare = dict[str, Texts](), Marks(), PLANNED_SPARE_ROWS
         pending = self._transaction.uncommitted_rows(table)
         while missing := wanted - len(claimed):
@@ -145,7 +145,7 @@ class RowLocker:
         for table in sorted(tables):
             await self._permitted(table, ["UPDATE"])
             if not await self._locks.acquire(
-                {table_lock_name(table): Strength.UPDATE}, self._number, NOWAIT not in policies
+                {self._locks.table_lock(table): Strength.UPDATE}, self._number, NOWAIT not in policies
             ):
                 raise _row_busy_error(table)
 

@@ -14,7 +14,7 @@ from msgspec import Struct, structs
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.table import Table
 
-Definitions = Mapping[str, Table | None]  # by name in lower case; None: the name is free
+Definitions = Mapping[str, Table | None]  # by catalog name in lower case; None: the name is free
 
 
 class Claim(Struct, frozen=True, omit_defaults=True):
@@ -25,7 +25,7 @@ class Claim(Struct, frozen=True, omit_defaults=True):
     allows_reads: bool = False  # the block has stored nothing that the committed definition shows
 
 
-Claims = dict[str, Claim]  # by name in lower case
+Claims = dict[str, Claim]  # by catalog name in lower case
 
 
 class TableClaimedError(SqlError):
@@ -37,7 +37,7 @@ class TableClaimedError(SqlError):
 
 
 def tables_by_name(tables: list[Table]) -> dict[str, Table]:
-    return {table.name.lower(): table for table in tables}
+    return {table.catalog_name.lower(): table for table in tables}
 
 
 def only_adds(before: Table, after: Table) -> bool:

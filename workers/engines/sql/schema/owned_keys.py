@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from workers.engines.sql.schema.column_types import INTERVAL
-from workers.engines.sql.schema.table import ENTRIES_PREFIX, ROWS_PREFIX, Column, Table
+from workers.engines.sql.schema.table import ENTRIES_PREFIX, ROWS_PREFIX, Column, Table, catalog_name
 from workers.engines.sql.schema.times import parse_interval
 
 Values = Sequence[str | None]
@@ -46,9 +46,11 @@ def encode_key_values(columns: Sequence[Column], values: Values) -> str | None:
     return whole if len(whole) <= SPELLED_CHARS_MAX else "%%" + hashlib.sha256(whole.encode()).hexdigest()
 
 
-def index_prefix(table: str, index: int) -> str:
-    """Returns the key prefix of an index's entries. Index 0 stands for the rows' own keys."""
-    return f"{ENTRIES_PREFIX.format(table)}{index}:" if index else ROWS_PREFIX.format(table)
+def index_prefix(table: Table, index: int, related: str = "") -> str:
+    """Returns the key prefix of an index's entries. Index 0 stands for the rows' own keys. `related` names the index's
+    table, if that is another one of the same database."""
+    name = catalog_name(table.database, related or table.name)
+    return f"{ENTRIES_PREFIX.format(name)}{index}:" if index else ROWS_PREFIX.format(name)
 
 
 class IndexKeyBuilder:

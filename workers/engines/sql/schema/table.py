@@ -20,11 +20,12 @@ Command = tuple[bytes, ...]
 ROW_TYPES = {"hash": 3, "json": 9}  # type numbers from csrc/store/store.h
 SERIES = "series"
 SEQUENCE, ENUM = "sequence", "type"  # kinds without rows, whose one column holds the options or the labels
+DATABASE, SCHEMA = "database", "schema"  # kinds without rows or columns: namespaces.py
 CASCADE, SET_NULL, SET_DEFAULT = "CASCADE", "SET NULL", "SET DEFAULT"  # the actions of a foreign key
 SAMPLE = ("ts", "value")  # the columns after `key` in a series table
 KEY = "key"  # the first column of each table that SQL does not own
 ROW_KEY = "the row's key".ljust(64, "_")  # the hidden first column of an owned table; too long for a user's column
-ROWS_PREFIX, ENTRIES_PREFIX = "sql:table:{}:", "sql:index:{}:"  # the prefixes of an owned table's keys, by its name
+ROWS_PREFIX, ENTRIES_PREFIX = "sql:table:{}:", "sql:index:{}:"  # the prefixes of an owned table's keys, by catalog name
 UNDO_LOGS = "{undo}"  # stands for a table's name in the keys of txn/undo_log.py, so that they are protected too
 PRESENCE = "(row)"  # the field that keeps a row of an owned table in existence while all its values are NULL
 ALWAYS, BY_DEFAULT, SERIAL = "always", "by default", "serial"  # the kinds of generated columns
@@ -200,7 +201,7 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
 
     name: str
     number: int
-    kind: str  # hash, json, SERIES, SEQUENCE or ENUM
+    kind: str  # hash, json, SERIES, SEQUENCE, ENUM, DATABASE or SCHEMA
     prefix: str
     columns: list[Column]
     zoned: bool = False  # never stored: a session outside UTC sees a sample's time as timestamptz
@@ -218,6 +219,22 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
     comment: str = ""
     shows_key: bool = False  # never stored: queries also see the column ROW_KEY
     recorded_indexes: list[RecordedIndex] = []
+    database: str = ""  # empty for the main one
+    schema: str = ""  # empty for public; otherwise `name` begins with it
+
+    @cached_property
+    def catalog_name(self) -> str:
+        """The name that is unique among all databases, and part of an owned table's keys."""
+        return catalog_name(self.database, self.name)
+
+    @property
+    def namespace_prefix(self) -> str:
+        """The catalog name of the schema or the database that it belongs to."""
+        return catalog_name(self.database, self.schema and f"{self.schema}.")
+
+    @property
+    def is_namespace(self) -> bool:
+        return self.kind in (DATABASE, SCHEMA)
 
     @property
     def is_owned(self) -> bool:
@@ -225,11 +242,11 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
 
     @property
     def is_table(self) -> bool:
-        return self.kind not in (SEQUENCE, ENUM)
+        return self.kind not in (SEQUENCE, ENUM, DATABASE, SCHEMA)
 
     @property
     def object_kind_name(self) -> str:
-        """The object's kind in SQL: table, sequence or type."""
+        """The object's kind in SQL, such as table, sequence or type."""
         return "table" if self.is_table else self.kind
 
     @property
@@ -256,7 +273,7 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
     @property
     def index_entries_prefix(self) -> str:
         """The key prefix of an owned table's index entries and sequences."""
-        return ENTRIES_PREFIX.format(self.name)
+        return ENTRIES_PREFIX.format(self.catalog_name)
 
     @property
     def layout(self) -> tuple[object, ...]:
@@ -316,6 +333,10 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
         parts = [len(name).to_bytes(2, "little") + name for name in map(str.encode, texts)]
         kind = ROW_TYPES[self.kind] | (lib.ND_FEED_PRINTED if self.kind == "json" else 0)
         return struct.pack("<BBH", kind, len(self.field_paths), 1) + b"".join(parts)
+
+
+def catalog_name(database: str, name: str) -> str:
+    return f"{database}/{name}" if database else name
 
 
 def rules_at_level(apply_level: int) -> int:

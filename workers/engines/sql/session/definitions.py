@@ -12,6 +12,7 @@ import pyarrow as pa
 from workers.engines.sql.ddl import table_statements
 from workers.engines.sql.ddl.batches import BatchRunner
 from workers.engines.sql.ddl.block import DdlTransactionBlock, RestartStatement
+from workers.engines.sql.ddl.definitions import DraftContext
 from workers.engines.sql.ddl.leases import LeaseDrain, locks_for_change
 from workers.engines.sql.ddl.schema_changes import SchemaChanger
 from workers.engines.sql.errors import SqlError
@@ -19,7 +20,7 @@ from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import ddl, owned_ddl, postgres
 from workers.engines.sql.rewrite.former_rules import describe_former_parts
 from workers.engines.sql.schema.claims import TableClaimedError
-from workers.engines.sql.schema.table import Table, rules_at_level
+from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import CommitMode, SessionState, StatementResult
 from workers.engines.sql.session.writes import Writes
@@ -125,7 +126,7 @@ class Definitions:
             batches,
             self._select_without_parameters,
             self._state.dialect,
-            rules_at_level(await self._state.node.apply_level()),
+            DraftContext(await self._state.node.apply_level(), self._state.dialect.zone, self._state.database),
             self.prepare_for_ddl,
             LeaseDrain(self._state.locks, check_cancelled, is_concurrent),
             self._state.mode is not CommitMode.DEFERRED,
@@ -134,7 +135,7 @@ class Definitions:
     async def _delete_obsolete_keys(self, changes: Changes | None) -> None:
         """Deletes obsolete keys. After a failure they stay unread, until the table's name is dropped or reused."""
         with suppress(SqlError):
-            block = DdlTransactionBlock(self._state.node, self._state.transaction, self._state.locks)
+            block = DdlTransactionBlock(self._state.catalog, self._state.transaction, self._state.locks)
             await (await self._schema_changer(block, lambda: None)).clean_up(changes or {})
 
     async def _declare_table(self, text: str, changer: SchemaChanger) -> str:
@@ -156,7 +157,7 @@ class Definitions:
         if self._state.block.transaction_id:
             await self._state.block.claim_tables(tables, allows_reads)
             return
-        if self._state.locks.not_yet_held(wanted := locks_for_change(tables)):
+        if self._state.locks.not_yet_held(wanted := locks_for_change(self._state.locks, tables)):
             await self._state.locks.acquire(wanted, len(self._state.transaction.steps))
             raise RestartStatement  # an earlier change may have ended since the statement read the definitions
         if not self._state.transaction.fenced.isdisjoint(tables) or (

@@ -134,7 +134,7 @@ class Queries:
         asked = state.user, names, state.block.transaction_id
         try:
             with self._limit_selection():
-                if (visible := await state.node.visible_tables(*asked)) is not planned_for:
+                if (visible := await state.catalog.visible_tables(*asked)) is not planned_for:
                     if visible != planned_for:
                         return None
                     plan.direct = visible, query
@@ -142,7 +142,7 @@ class Queries:
         except (UnsupportedByPlan, RowsChanged):
             return None
         # A block may have claimed the table, and stored uncommitted rows.
-        return result if await state.node.visible_tables(*asked) == visible else None
+        return result if await state.catalog.visible_tables(*asked) == visible else None
 
     async def select_compiled(
         self, statement: postgres.Statement, parameters: Sequence[str | None], locker: RowLocker | None = None

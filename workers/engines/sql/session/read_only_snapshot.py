@@ -101,7 +101,7 @@ class ReadOnlySnapshot:
     async def _unclaimed_tables(self, needed: Collection[Table]) -> list[Table]:
         """A table that another transaction has claimed may hold uncommitted rows. Only DEFERRABLE waits for all."""
         state = self._state
-        visible = await state.node.visible_tables(state.user, None, 0)
+        visible = await state.catalog.visible_tables(state.user, None, 0)
         tables = [table for table in visible.tables if table.is_table]
         if not visible.blocks:
             return tables
@@ -110,7 +110,7 @@ class ReadOnlySnapshot:
         return [table for table in tables if _is_unclaimed(table, await self._look_up(table))]
 
     async def _look_up(self, table: Table) -> Visible:
-        return await self._state.node.visible_tables(self._state.user, frozenset([table.name.lower()]), 0)
+        return await self._state.catalog.visible_tables(self._state.user, frozenset([table.name.lower()]), 0)
 
     def require_tables(self, tables: Iterable[Table]) -> None:
         """Raises unless a query can read these tables from the snapshot."""

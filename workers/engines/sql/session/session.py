@@ -13,10 +13,11 @@ from msgspec import msgpack, structs
 
 from nodedb_node.native.clients import PAUSE_ALL, PAUSE_NONE, PAUSE_WRITES
 from workers.engines.sql.ddl.index_check import RESULT
+from workers.engines.sql.ddl.schema_changes import SchemaChanger
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
-from workers.engines.sql.parse import dml, owned_ddl, postgres
+from workers.engines.sql.parse import databases, dml, owned_ddl, postgres
 from workers.engines.sql.parse.kinds import Kind, classify, executed_statement
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.scanner import identifiers_in_text
@@ -25,6 +26,7 @@ from workers.engines.sql.plan.subqueries import locking_subquery
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
 from workers.engines.sql.session import explain
+from workers.engines.sql.session.databases import Databases
 from workers.engines.sql.session.definitions import Definitions
 from workers.engines.sql.session.known_settings import NEUTRAL_VALUES, WITHOUT_EFFECT, is_neutral
 from workers.engines.sql.session.large_writes import LargeWrites
@@ -58,7 +60,7 @@ OWN_SESSION = "each SQL command has its own session: use the PostgreSQL port"
 MODIFIERS = ("OR", "REPLACE", "TEMP", "TEMPORARY", "RECURSIVE", "MATERIALIZED", "CONSTRAINT", "EVENT")
 MISSING = dict.fromkeys(("TRIGGER", "RULE", "PROCEDURE", "FUNCTION"), "put the logic into the application")
 MISSING |= {"VIEW": "use WITH in the query", "SCHEMA": "all tables are in the schema public"}
-MISSING |= {"DATABASE": "all names lead to the same tables", "EXTENSION": "gen_random_uuid() needs none"}
+MISSING |= {"EXTENSION": "gen_random_uuid() needs none"}
 T = TypeVar("T")
 
 
@@ -73,12 +75,13 @@ class Request(NamedTuple):
 class Session(SessionState):
     """One client's SQL session, which runs one statement at a time."""
 
-    def __init__(self, node: SessionBackend, user: bytes) -> None:
-        super().__init__(node, user)
+    def __init__(self, node: SessionBackend, user: bytes, database: str = "") -> None:
+        super().__init__(node, user, database)
         self._queries = Queries(self)
         self._writes = Writes(self, self._queries)
         self._definitions = Definitions(self, self._queries, self._writes)
         self._large_writes = LargeWrites(self, self._queries, self._writes, self._definitions)
+        self._databases = Databases(self, self._change_database)
         self.commit = self._definitions.commit
 
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
@@ -186,6 +189,21 @@ class Session(SessionState):
         _refuse_missing_features(statement)
         return await self._definitions.run_table_statement(statement.verb, statement.text)
 
+    async def _create_database(self, request: Request) -> StatementResult:
+        return await self._databases.create(databases.parse_create(request.statement.fields))
+
+    async def _drop_database(self, request: Request) -> StatementResult:
+        return await self._databases.drop(databases.parse_drop(request.statement.fields))
+
+    async def _change_database(self, database: str, change: Callable[[SchemaChanger], Awaitable[None]]) -> None:
+        async def change_without_notice(changer: SchemaChanger) -> str:
+            await change(changer)
+            return ""
+
+        other = Session(self.node, self.user, database)
+        other.timeout_ms, other.locks.timeout_ms = self.timeout_ms, self.locks.timeout_ms
+        await other._run_as_statement(partial(other._definitions.change_definitions, "", change_without_notice))
+
     async def _run_maintenance(self, request: Request) -> StatementResult:
         """Tables have neither dead rows nor statistics."""
         request.statement.raise_if_unparsed()
@@ -256,7 +274,7 @@ class Session(SessionState):
         """Puts a refusal for lack of rights into ACL LOG."""
         if error.code == "42501":
             with suppress(Refused):
-                await self.node.note_denial(Denied(self.user, client, error.denied))
+                await self.node.note_denial(Denied(self.user, client, error.denied, self.database))
 
     async def tables(self, names: frozenset[str] | None = None) -> dict[str, pa.Schema]:
         """Returns the tables that the user may read. A read-only transaction above READ COMMITTED may be a dump,
@@ -399,6 +417,8 @@ HANDLERS: dict[Kind, Callable[[Session, Request], Awaitable[StatementResult]]] =
     Kind.TRUNCATE: Session._run_table_statement,
     Kind.CREATE_OR_ALTER: Session._run_table_statement,
     Kind.OTHER_DEFINITION: Session._run_table_statement,
+    Kind.CREATE_DATABASE: Session._create_database,
+    Kind.DROP_DATABASE: Session._drop_database,
     Kind.CHECK: Session._run_table_statement,
     Kind.MAINTENANCE: Session._run_maintenance,
     Kind.LOCK: Session._run_lock,

@@ -11,11 +11,11 @@ import pyarrow as pa
 from msgspec import Struct, structs
 
 from workers.engines.sql.ddl.batches import BatchRunner
-from workers.engines.sql.ddl.block import DdlTransactionBlock, SharedCatalog
+from workers.engines.sql.ddl.block import DdlTransactionBlock
 from workers.engines.sql.deadlines import Watchdog
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import LockClient
-from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
+from workers.engines.sql.locks.session_locks import SessionLocks
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import WRITES
@@ -29,10 +29,21 @@ from workers.engines.sql.run.exchange import Take
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import SERIES, Table
+from workers.engines.sql.session.database_scope import DatabaseScope, WholeCatalog
 from workers.engines.sql.txn.fences import SchemaFenceCache, TableRedefined
 from workers.engines.sql.txn.marks import KeyClient
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep, Transaction
-from workers.engines.sql.wire import DUCKDB, Denied, MayWrite, Visible, Way
+from workers.engines.sql.wire import (
+    DUCKDB,
+    DatabaseListing,
+    Denied,
+    MayWrite,
+    SessionInfo,
+    SignalOutcome,
+    SignalSession,
+    Visible,
+    Way,
+)
 from workers.engines.sql.write.constraints import check_foreign_keys
 from workers.engines.sql.write.sequence_calls import SequenceFunctions
 
@@ -81,7 +92,7 @@ class Explanation(NamedTuple):
     rows: list[tuple[str, str]]
 
 
-class SessionBackend(SharedCatalog, Protocol):
+class SessionBackend(WholeCatalog, Protocol):
     """What a session needs from its SQL process."""
 
     home: LocalProcess
@@ -94,8 +105,9 @@ class SessionBackend(SharedCatalog, Protocol):
     timeout_ms: int  # the time limit of a statement; a client can only lower it
 
     def pause_mode(self) -> int: ...
-    async def visible_tables(self, user: bytes, names: frozenset[str] | None, block: int) -> Visible: ...
-    async def may_write(self, asked: MayWrite) -> Visible: ...
+    async def list_databases(self) -> DatabaseListing: ...
+    async def list_sessions(self, user: bytes) -> list[SessionInfo]: ...
+    async def signal_session(self, request: SignalSession) -> SignalOutcome: ...
     async def note_denial(self, denied: Denied) -> None:
         """Raises Refused."""
 
@@ -103,8 +115,10 @@ class SessionBackend(SharedCatalog, Protocol):
 class SessionState:
     """The state of one session. Methods raise SqlError."""
 
-    def __init__(self, node: SessionBackend, user: bytes) -> None:
-        self.node, self.user = node, user
+    def __init__(self, node: SessionBackend, user: bytes, database: str = "") -> None:
+        """database: empty for the main one."""
+        self.node, self.user, self.database = node, user, database
+        self.catalog = DatabaseScope(node, database)
         self.dialect = DUCKDB
         self.timeout_max_ms = node.timeout_ms
         self.timeout_ms = 0  # the client's statement timeout, or 0 for the node's
@@ -118,9 +132,9 @@ class SessionState:
         self.now = datetime.now(UTC)  # when the transaction began
         self.take: Take | None = None  # receives a cursor's rows as they are computed
         self.check_result: CheckResult | None = None  # validates the rows of RETURNING before the write is committed
-        self.locks = SessionLocks(node.locks, node.timeout_ms / 1000)
+        self.locks = SessionLocks(node.locks, node.timeout_ms / 1000, database)
         self.transaction = Transaction(node.connections, self.locks, node.latest_definitions)
-        self.block = DdlTransactionBlock(node, self.transaction, self.locks)
+        self.block = DdlTransactionBlock(self.catalog, self.transaction, self.locks)
         self.transaction.check_references = self._check_foreign_keys
         self.sequences = SequenceFunctions(
             self.transaction, node.fences, self.visible_tables, self._require_sequence_access
@@ -159,7 +173,7 @@ class SessionState:
 
     async def visible_tables(self, names: frozenset[str] | None = None) -> Visible:
         """Returns the readable tables with these names. Outside UTC, the times of samples become timestamptz."""
-        found = await self.node.visible_tables(self.user, names, self.block.transaction_id)
+        found = await self.catalog.visible_tables(self.user, names, self.block.transaction_id)
         if found.blocks:
             await self._check_tables_unclaimed(found, not self.transaction.is_isolated)
         if self.dialect.zone == "UTC":
@@ -192,10 +206,10 @@ class SessionState:
     async def require_table_access(self, name: str, verbs: list[str], needs_rows: bool = True) -> Table:
         """The table, if the user may run statements with these verbs on it. Raises SqlError."""
         asked = MayWrite(self.user, name, verbs, self.block.transaction_id)
-        if (visible := await self.node.may_write(asked)).blocks:
+        if (visible := await self.catalog.may_write(asked)).blocks:
             await self._check_tables_unclaimed(visible)
         if not visible.tables and not visible.hidden and await self.has_new_table(frozenset([name]), visible):
-            visible = await self._check_tables_unclaimed(await self.node.may_write(asked))
+            visible = await self._check_tables_unclaimed(await self.catalog.may_write(asked))
         if visible.hidden:
             raise SqlError("42501", f"permission denied for table {name}", "", name, *verbs)
         if not visible.tables:
@@ -213,7 +227,7 @@ class SessionState:
 
     async def lock_tables(self, names: Iterable[str], strength: Strength) -> None:
         await self.locks.acquire(
-            dict.fromkeys(sorted(map(table_lock_name, names)), strength), len(self.transaction.steps)
+            dict.fromkeys(sorted(map(self.locks.table_lock, names)), strength), len(self.transaction.steps)
         )
 
     async def references_to_enforce(self, references: list[ForeignKeyChange]) -> list[ForeignKeyChange]:

@@ -208,7 +208,11 @@ class Writes:
                     if self._state.block.transaction_id not in visible.blocks
                     else _owned_key_error(names)
                 )
-            if owners := names & {*(one.name for one in visible.tables if one.is_owned), *visible.hidden, UNDO_LOGS}:
+            if owners := names & {
+                *(one.catalog_name for one in visible.tables if one.is_owned),
+                *visible.hidden,
+                UNDO_LOGS,
+            }:
                 raise _owned_key_error(owners)
 
 

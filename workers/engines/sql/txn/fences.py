@@ -25,7 +25,7 @@ from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.marks import ConnectionPool, KeyClient, Marks, hash_tag_of_same_vshard, hash_tags
 from workers.tasks import Tasks
 
-# Fetches definitions by lower-case name, or all for None.
+# Fetches definitions by catalog name in lower case, or all for None.
 Newest = Callable[[frozenset[str] | None], Awaitable[list[Table]]]
 FENCE = re.compile(rb"sql:index:([^:]+):fence:\{[0-9]+\}")
 TABLES_MAX = 128  # the most tables whose marks are remembered
@@ -58,7 +58,7 @@ def _fences_by_bucket(_: Table) -> dict[bytes, bytes]:
 
 
 def fenced_table_name(name: bytes) -> str | None:
-    """The name of the table, if the key is one of its fences."""
+    """The catalog name of the table, if the key is one of its fences."""
     return found[1].decode() if (found := FENCE.fullmatch(name)) else None
 
 
@@ -102,7 +102,8 @@ class SchemaFenceCache:
 
     async def _confirm(self, table: Table, marks: Marks) -> _ConfirmedMarks:
         definition = table.number, table.version
-        if definition not in [(one.number, one.version) for one in await self._newest(frozenset([table.name.lower()]))]:
+        newest = await self._newest(frozenset([table.catalog_name.lower()]))
+        if definition not in [(one.number, one.version) for one in newest]:
             raise TableRedefined(table)
         if definition not in self._confirmed and len(self._confirmed) >= TABLES_MAX:
             del self._confirmed[next(iter(self._confirmed))]

@@ -116,10 +116,11 @@ class MarkRenewal:
     async def _are_definitions_current(self, names: set[str]) -> bool:
         if not names:
             return True
-        if self._newest is None or not names <= self.definitions.keys():
+        known = {table.catalog_name: table for table in self.definitions.values()}
+        if self._newest is None or not names <= known.keys():
             return False
         newest = {(one.number, one.version) for one in await self._newest(frozenset(map(str.lower, names)))}
-        return all((self.definitions[name].number, self.definitions[name].version) in newest for name in names)
+        return all((known[name].number, known[name].version) in newest for name in names)
 
     async def _read_digests(
         self, marked: Collection[MarkedKey], watched: Iterable[bytes]

@@ -29,7 +29,6 @@ from workers.engines.sql.locks.session_locks import (
     Wanted,
     change_lock_name,
     key_lock_name,
-    table_lock_name,
 )
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.memory.unfit_values import to_marked_arrow
@@ -359,7 +358,7 @@ class Transaction:
         locks = self._locks
         if not (locks and step.locks_early and step.table) or step.taken or len(keys) > EARLY_KEYS_MAX:
             return
-        table_lock = table_lock_name(step.table.name)
+        table_lock = locks.table_lock(step.table.name)
         if self.is_isolated or locks.holds_exclusively(table_lock):
             return
         wanted = {table_lock: Strength.SHARE}
@@ -785,7 +784,7 @@ def _locks_for_steps(steps: Sequence[StatementStep], locks: SessionLocks) -> Wan
     exclusive_prefixes: tuple[str, ...] = ()
     for step in steps:
         parents += map(bytes.decode, step.parents)
-        if step.table is not None and locks.holds_exclusively(table_lock_name(step.table.name)):
+        if step.table is not None and locks.holds_exclusively(locks.table_lock(step.table.name)):
             exclusive_prefixes += (step.table.prefix,)
         elif step.table is not None:
             tables.add(step.table.name)
@@ -801,7 +800,7 @@ def _locks_for_steps(steps: Sequence[StatementStep], locks: SessionLocks) -> Wan
                 strengths[key] = strength
     for key in sorted(parents):
         strengths.setdefault(key, Strength.KEY_SHARE)
-    wanted = dict.fromkeys(sorted(map(table_lock_name, tables)), Strength.SHARE)
+    wanted = dict.fromkeys(sorted(map(locks.table_lock, tables)), Strength.SHARE)
     wanted.update(zip(map(key_lock_name, strengths), strengths.values(), strict=True))
     for key in sorted(changed_rows):
         wanted[change_lock_name(key)] = Strength.UPDATE
@@ -831,7 +830,7 @@ def _add_written_keys(
 @cached_on_argument
 def _locked_keys(table: Table) -> tuple[tuple[str, ...], bool]:
     """The prefixes of the table's unique values, and whether its rows have random keys."""
-    unique_prefixes = tuple(index_prefix(table.name, one.number) for one in table.indexes if one.is_unique)
+    unique_prefixes = tuple(index_prefix(table, one.number) for one in table.indexes if one.is_unique)
     return unique_prefixes, table.is_owned and all(index.number for index in table.indexes)
 
 

@@ -335,7 +335,7 @@ def new_references(table: Table, key: ForeignKey, changes: Sequence[RowChange]) 
 
 
 def _key_builders(table: Table, key: ForeignKey, columns: list[str]) -> tuple[IndexKeyBuilder, IndexKeyBuilder]:
-    parent, child = index_prefix(key.parent, key.parent_index), index_prefix(key.child, key.child_index)
+    parent, child = index_prefix(table, key.parent_index, key.parent), index_prefix(table, key.child_index, key.child)
     return IndexKeyBuilder(table, columns, parent), IndexKeyBuilder(table, columns, child)
 
 

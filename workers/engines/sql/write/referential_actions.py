@@ -88,7 +88,7 @@ async def _child_changes(
     if cause.key not in table.foreign_keys:
         raise TableRedefined(table)
     await reader.load_rows_and_entries(rows=causes)
-    entry_of = IndexKeyBuilder(table, cause.key.columns, index_prefix(table.name, cause.key.child_index)).key
+    entry_of = IndexKeyBuilder(table, cause.key.columns, index_prefix(table, cause.key.child_index)).key
     old = {key: row for key, one in causes.items() if (row := reader.row(key)) and entry_of(row) == one.child_entry}
     if len(old) < len(causes):
         await reader.check_stale_reads()

@@ -1,0 +1,75 @@
+"""Databases and schemas, which are prefixes of the names in the shared catalog. Pure.
+
+    shop/               the database shop
+    shop/orders         a table in its schema public
+    shop/red.           its schema red
+    shop/red.orders     a table in that schema
+
+The main database and the schema public have no prefix. Invariant: a name has the prefix of a database or a schema if
+and only if it belongs to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.schema.table import DATABASE, Table
+
+MAIN_DATABASE = "nodedb"
+MAIN_NAMES = (MAIN_DATABASE, "postgres", "default")  # libpq sends the user's name if it has none for the database
+PUBLIC = "public"
+
+
+def database_entry_name(database: str) -> str:
+    return f"{database}/"
+
+
+def schema_entry_name(schema: str) -> str:
+    return f"{schema}."
+
+
+def name_in_schema(schema: str, name: str) -> str:
+    """The name by which a session knows a table, a sequence or a type."""
+    return name if schema in ("", PUBLIC) else f"{schema}.{name}"
+
+
+def created_databases(tables: Iterable[Table]) -> dict[str, Table]:
+    return {one.name[:-1]: one for one in tables if one.kind == DATABASE and not one.is_dropped}
+
+
+def missing_database_error(name: str) -> SqlError:
+    hint = f"connect to {MAIN_DATABASE} and run CREATE DATABASE, or add the name to [sql] database_aliases"
+    return SqlError("3D000", f'database "{name[:128]}" does not exist', hint)
+
+
+def missing_schema_error(name: str) -> SqlError:
+    return SqlError("3F000", f'schema "{name[:128]}" does not exist')
+
+
+def check_namespaces(changed: Table, others: Collection[Table]) -> None:
+    """Raises SqlError if a new or dropped definition would break the invariant. `others` has all further definitions,
+    also those that a rollback could bring back."""
+    name, live = changed.catalog_name.lower(), [one for one in others if not one.is_dropped]
+    if changed.is_namespace and (member := next((one for one in live if _has_prefix(one, name)), None)):
+        what = f"{changed.kind} {changed.name[:-1]}"
+        if changed.is_dropped:
+            message = f"cannot drop {what} because {member.object_kind_name} {member.name} depends on it"
+            raise SqlError("2BP01", message, "use CASCADE to drop that too")
+        raise SqlError("42710", f'the name of "{member.name}" would belong to the {what}', "rename it first")
+    if changed.is_dropped:
+        return
+    enclosing = {
+        one.catalog_name: one for one in live if one.is_namespace and name.startswith(one.catalog_name.lower())
+    }
+    for entry, namespace in enclosing.items():
+        if len(entry) > len(changed.namespace_prefix):
+            raise SqlError("42710", f'the name "{changed.name}" belongs to the {namespace.kind} {namespace.name[:-1]}')
+    if changed.database and database_entry_name(changed.database) not in enclosing:
+        raise missing_database_error(changed.database)
+    if changed.schema and changed.namespace_prefix not in enclosing:
+        raise missing_schema_error(changed.schema)
+
+
+def _has_prefix(table: Table, prefix: str) -> bool:
+    return (name := table.catalog_name.lower()) != prefix and name.startswith(prefix)
