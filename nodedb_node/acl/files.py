@@ -143,7 +143,7 @@ def _may_act(state: LocalUserState, files: ConfiguredUsers, key: bytes, is_open:
 def apply_edits(users: Mapping[bytes, bytes], history: UserHistory, edits: Iterable[FileEdit]) -> EditedUsers:
     """Applies the edits that the cluster has not taken yet."""
     edited, taken, changes = dict(users), {}, {}
-    applied = tuple(edit for edit in edits if _is_due(edit, history))
+    applied = tuple(edit for edit in edits if _is_due(edit, history) and not _creates_outdated(edit, users, history))
     for edit in applied:
         # A line that is new only on this node is an edit of the cluster's, unless this node has removed that.
         _apply_edit(edited, edit, is_new=history.last_digest(edit.key) == ABSENT or ABSENT in edit.replaces[1:])
@@ -163,6 +163,13 @@ def _is_due(edit: FileEdit, history: UserHistory) -> bool:
         return False
     # The entry has had this form before. Either the operator goes back to it, or this node's file is behind.
     return last in edit.replaces or edit.digest == ABSENT
+
+
+def _creates_outdated(edit: FileEdit, users: Mapping[bytes, bytes], history: UserHistory) -> bool:
+    """Rules create a missing user from the whole line, so its other entries must not have been replaced since."""
+    kind, name = edit.key[:1], edit.key[1:]
+    is_replaced = any(edit.wall_ms < history.last_change(other + name).wall_ms for other in FIELDS)
+    return kind == RULES and edit.digest != ABSENT and name != DEFAULT and name not in users and is_replaced
 
 
 def _apply_edit(users: dict[bytes, bytes], edit: FileEdit, is_new: bool) -> None:

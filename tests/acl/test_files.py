@@ -156,3 +156,14 @@ def test_a_users_file_may_be_missing_once_it_has_been_read(tmp_path):
 def test_nodes_of_a_cluster_hash_a_files_password_alike():
     hashes = [Argon2Hasher(context).hash(b"one") for context in (b"c ann", b"c ann", b"c bob")]
     assert hashes[0] == hashes[1] != hashes[2] and Argon2Hasher().matches(b"one", hashes[0])
+
+
+def test_an_outdated_line_creates_no_user_with_a_replaced_password(cluster, tmp_path):
+    (old := tmp_path / "old").write_text("user bob on >one")
+    outdated = initial.read_configured_users(ClientsSection(users_file=str(old)), b"", lambda _: QuickHasher())
+    outdated = replace(outdated, entries={key: replace(one, wall_ms=1) for key, one in outdated.entries.items()})
+    cluster.states[1] = LocalUserState(is_joining=True)
+    cluster.start(users_file="user bob on >one")
+    cluster.start(users_file="user bob on >two")
+    pending = files.note_files(LocalUserState(), outdated, is_open=True).pending
+    assert b"bob" not in files.apply_edits(cluster.records, cluster.history, pending).users
