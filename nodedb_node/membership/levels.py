@@ -50,6 +50,7 @@ KEPT_RULES = 15  # a rename that would end a compaction rule is refused: csrc/co
 KEY_JOURNALS = 15  # KEYS, DBSIZE and dumps show one moment: workers/frontend/snapshots.py
 SPARED_TABLES = 15  # flushes and eviction leave the rows of SQL tables alone: csrc/store/table_usage.h
 SQL_OBJECTS = 15  # databases, and other definitions that the last release would misread: workers/engines/sql/ddl
+SQL_COMMANDS = 15  # an SQL transaction can include Redis commands: workers/engines/sql/txn/effects.py
 SQL_RULES = 15  # defaults, checks and generated columns record their rules: workers/engines/sql/schema/table.py
 
 

@@ -581,7 +581,6 @@ def test_missing_features_are_refused_by_name(client):
         "CREATE VIEW v AS SELECT 1": "views",
         "CREATE TRIGGER g AFTER INSERT ON t EXECUTE FUNCTION f()": "triggers",
         "DO 'BEGIN NULL; END'": "procedures",
-        "LISTEN news": "LISTEN",
         "CREATE DOMAIN d AS int": "CREATE DOMAIN",
         "CREATE SEQUENCE s CYCLE": "CYCLE",
         'CREATE TABLE t (a text COLLATE "de_DE")': "COLLATE",

@@ -593,7 +593,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     metrics = MetricClients([cluster.port(node, 1) for node in cluster.numbers], int(options.fault == "mixed"), seed)
     users = UserClients([cluster.port(node, 10) for node in cluster.numbers], options.fault == "mixed", seed)
     both_ports = [(cluster.port(node), cluster.port(node, SQL_PORT_OFFSET)) for node in cluster.numbers]
-    sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed)
+    sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed, not options.older)
     tags = [hash_tag_in(row.vshards[0]) for row in cluster.overview(1).groups]
     counters = [GRAPH_WRITE] * writes_graphs + [SQL_WRITE] * writes_sql(options)
     bystanders = Bystanders(dict(zip(cluster.numbers, shared, strict=True)), tags, counters)

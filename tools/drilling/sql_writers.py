@@ -4,7 +4,8 @@ Some move money by UPDATE, beside plain commands, or by reading balances and wri
 the accounts must have the same sum in scans and lookups. Serializable transactions take a seat if they count a free
 one, so write skew would overbook. Each client also writes batches of rows by INSERT and COPY, raises them by UPDATE,
 and deletes them. Invariant: an acknowledged statement is applied once, a refused one never, and one whose outcome is
-unknown completely or not at all. They also use tables that SQL owns (tools/drilling/owned_tables.py).
+unknown completely or not at all. They also use tables that SQL owns (tools/drilling/owned_tables.py), and
+commit jobs with their rows (tools/drilling/sql_jobs.py).
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import Any
 import psycopg
 
 from nodedb_node.errors import NOT_APPLIED
-from tools.drilling import owned_tables
+from tools.drilling import owned_tables, sql_jobs
 from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX
 from tools.drilling.queries import FIRST_S_MAX, send_with_retries
 from tools.drilling.threads import ClientThreads
@@ -95,6 +96,9 @@ class NodeConnections:
     def on_owned_tables(self, step: Callable[[psycopg.Cursor[Any]], list[str]]) -> None:
         if wrong := self.on_sql_port(step):
             raise InvariantViolation(wrong[0])
+
+    def check_jobs(self, jobs: sql_jobs.JobClient) -> None:
+        self.on_owned_tables(partial(jobs.check_queue, call=self.run_pipeline))
 
     def write(self, text: str) -> int:
         """Runs a write on either port at random, and returns the number of changed rows."""
@@ -244,8 +248,9 @@ class SqlClient:
 class SqlWriters(ClientThreads):
     """The clients that write by SQL."""
 
-    def __init__(self, ports: Sequence[tuple[int, int]], count: int, seed: int) -> None:
-        """`ports` has the Redis port and the PostgreSQL port of each node."""
+    def __init__(self, ports: Sequence[tuple[int, int]], count: int, seed: int, commits_jobs: bool = True) -> None:
+        """`ports` has the Redis port and the PostgreSQL port of each node. The last release cannot commit jobs."""
+        self._commits_jobs = commits_jobs
         self.done = Counter[str]()
         self._ports, self._seed = ports, seed
         super().__init__(partial(self._run_client, number) for number in range(count))
@@ -255,7 +260,7 @@ class SqlWriters(ClientThreads):
         if self._threads:
             send_with_retries(self._ports[0][0], [("HSET", key, "balance", str(OPENING)) for key in ACCOUNTS])
             send_with_retries(self._ports[0][0], [("SQL", f"CREATE TABLE IF NOT EXISTS {table}") for table in TABLES])
-            for statement in owned_tables.SETUP:
+            for statement in (*owned_tables.SETUP, sql_jobs.SETUP):
                 send_with_retries(self._ports[0][0], [("SQL", statement)])
             super().start()
 
@@ -282,6 +287,10 @@ class SqlWriters(ClientThreads):
             partial(NodeConnections.on_owned_tables, step=one)
             for one in owned_tables.OwnedTableClient(number, rng, self.done).steps
         ]
+        if self._commits_jobs:
+            jobs = sql_jobs.JobClient(number, rng, self.done)
+            owned += [partial(NodeConnections.on_owned_tables, step=jobs.enqueue)] * 3
+            owned.append(partial(NodeConnections.check_jobs, jobs=jobs))
         while not self._stopping.wait(RECONNECT_S):
             try:
                 with closing(NodeConnections(*rng.choice(self._ports), rng)) as ports:

@@ -10,6 +10,7 @@ from tools.torturing.events import Finding
 NAME = "owned"
 PREFIXES = (f"sql:table:{NAME}:".encode(), f"sql:index:{NAME}:".encode())
 CODES, LEVELS, CHANGES = 12, 3, 6
+QUEUE = "owned~jobs"  # is emptied at once, since no witness has it
 DUPLICATE = b"-ERR duplicate key value"
 COLUMNS = "code, id, level"
 CONSTANTS = (  # columns that keep their defaults: the name, the type, the given text and the stored value
@@ -62,6 +63,7 @@ class SqlTableChecker:
         self._compare_with_model(reader)
         for _ in range(CHANGES):
             self._rng.choice((self._insert, self._upsert, self._upsert, self._update, self._delete))(writer)
+        self._update_with_jobs(reader, writer)
 
     def _compare_with_model(self, client: Client) -> None:
         rows, level = self._rows.values(), self._rng.randrange(LEVELS)
@@ -117,6 +119,21 @@ class SqlTableChecker:
         statement = f"DELETE FROM {NAME} WHERE {condition} RETURNING {COLUMNS}"
         _expect_rows(statement, _rows(client, statement), old)
         self._replace_model_rows(old, [])
+
+    def _update_with_jobs(self, reader: Client, writer: Client) -> None:
+        """Pushes a job for each changed row. Half of the time a further command fails, and nothing may remain."""
+        (condition, old), level = self._random_condition_with_rows(), self._rng.randrange(LEVELS)
+        fails = bool(old) and self._rng.random() < 0.5
+        calls = f"redis_call('RPUSH', '{QUEUE}', code)" + f", redis_call('INCR', '{QUEUE}')" * fails
+        statement = f"UPDATE {NAME} SET level = {level} WHERE {condition} RETURNING {calls}"
+        reply = writer.call(b"SQL", statement.encode())
+        if b"failed: WRONGTYPE" not in reply if fails else reply[0] == ERROR:
+            raise Finding("unexpected reply", f"{statement} got {reply!r}")
+        changed = [] if fails else old
+        self._replace_model_rows(changed, [(*row[:2], level) for row in changed])
+        jobs = sorted((int(text(job) or b""),) for job in elements(reader.call(b"LRANGE", QUEUE.encode(), b"0", b"-1")))
+        _expect_rows(f"the queue after {statement}", jobs, [row[:1] for row in changed])
+        writer.call(b"DEL", QUEUE.encode())
 
     def _replace_model_rows(self, old: list[Row], new: list[Row]) -> None:
         self._rows = {row[0]: row for row in [*(row for row in self._rows.values() if row not in old), *new]}

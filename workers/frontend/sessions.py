@@ -458,6 +458,7 @@ class CommandDispatcher:
         self.sql.visible, self.sql.change, self.sql.may_write = tables.visible_tables, tables.change, tables.may_write
         self.sql.note_denial, self.sql.catch_up = tables.note_denial, self.indexes.require_latest
         self.sql.rights, self.sql.refresh = tables.rights, self.indexes.refresh
+        self.sql.first_denial = tables.first_denial
         self.sql.directory.may_run = tables.may_run
         self.sql.note_activity = self.timer.record_port_activity
         self.local_admin.on_pause = self.sql.pause.set

@@ -150,11 +150,33 @@ static bool is_within_limits(nd_engine *e)
     return !t->abort_error[0];
 }
 
+/* Whether the call is `nd.rollback reason`. It ends the script and rolls back its transaction, which then replies
+ * -ROLLEDBACK and the reason. The commits of SQL use it (workers/engines/sql/txn/effects.py). */
+static bool is_rollback_call(const nd_engine *e, const nd_arg *argv, uint32_t argc)
+{
+    static const char name[] = "nd.rollback";
+    return argc == 2 && e->level >= ND_LEVEL_SQL_COMMANDS &&
+           nd_bytes_equal(argv, &(nd_arg){(const uint8_t *)name, sizeof name - 1});
+}
+
+static nd_called roll_back(nd_engine *e, const nd_arg *reason)
+{
+    char text[sizeof e->script->run.abort_error];
+    snprintf(text, sizeof text, "ROLLEDBACK %.*s", (int)(reason->len < 400 ? reason->len : 400),
+             reason->len ? (const char *)reason->ptr : "");
+    for (char *p = text; (p = strpbrk(p, "\r\n")) != NULL;)
+        *p = ' ';
+    speculate_abort_with_refusal(e, text);
+    return ND_CALL_ENDS;
+}
+
 static nd_called dispatch_call(nd_engine *e, const nd_arg *argv, uint32_t argc, nd_reply *reply,
                                char error[ND_CALL_ERROR_BYTES])
 {
     script_run *t = &e->script->run;
     const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
+    if (!row && is_rollback_call(e, argv, argc))
+        return roll_back(e, &argv[1]);
     const char *wrong = call_refusal(e, row, argv, argc);
     reply->refused = wrong && wrong == e->texts[ND_TEXT_NEWER];
     if (wrong)

@@ -21,6 +21,7 @@ from workers.engines.sql.pgwire.live_facts import FactSource
 from workers.engines.sql.pgwire.pids import SessionNumbers
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
+from workers.engines.sql.session.listeners import Listener
 from workers.engines.sql.session.state import StatementResult
 from workers.engines.sql.wire import DatabaseListing, Dialect
 
@@ -39,6 +40,7 @@ class Session:
     def __init__(self, db):
         self.db, self.dialect, self.timeout_max_ms = db.cursor(), Dialect(True), 60_000
         self.locks = SessionLocks(LockClient((0, 0), None), 0)
+        self.listener = Listener()
 
     now = None
     running = 0  # questions of all clients

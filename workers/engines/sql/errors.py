@@ -16,7 +16,8 @@ class SqlError(Exception):
     fields: Mapping[str, str] = {}  # further fields of PostgreSQL's error message, by the names in pgwire/wire.py
 
     def __init__(self, code: str, message: str, hint: str = "", *denied: str) -> None:
-        """denied: for ACL LOG, a table's name or a pattern of keys, and then the verbs of a write."""
+        """denied: for ACL LOG, a table's name or a pattern of keys, and then the verbs of a write. For a Redis command
+        it is "", and then the kind and the name of what was denied."""
         super().__init__(message)
         self.code, self.message, self.hint, self.denied = code, message, hint, denied
 

@@ -37,6 +37,7 @@ from workers.engines.sql.run.execute import open_database
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import Table
+from workers.engines.sql.session.listeners import NotificationFeed
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import CommitMode, StatementResult
 from workers.engines.sql.statement_counts import map_statement_counts
@@ -57,6 +58,7 @@ from workers.engines.sql.wire import (
     ListDatabases,
     ListSessions,
     ListVisible,
+    MayRun,
     MayWrite,
     OpenTables,
     PeerRequest,
@@ -116,6 +118,7 @@ class Process:
         self._pause = SharedPause(begin.shared)
         self.statement_counts = map_statement_counts(begin.shared)
         self.fences = SchemaFenceCache(self.latest_definitions, self.connections)
+        self.notifications = NotificationFeed(self.connections)
         self.lock_route = LockRoute(self.link)
         self.locks = LockClient(self.home.place, self.lock_route.call)
         self.versions = dict[int, int]()
@@ -193,6 +196,9 @@ class Process:
     async def may_write(self, asked: MayWrite) -> Visible:
         key = asked.user, asked.table, asked.block, *asked.verbs
         return self._rights.find(key) or await self._rights.fetch(key, partial(self._call_worker, asked, Visible))
+
+    async def may_run(self, asked: MayRun) -> list[str]:
+        return await self._call_worker(asked, list[str])
 
     async def note_denial(self, denied: Denied) -> None:
         await self.link.call(denied, None)

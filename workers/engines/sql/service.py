@@ -60,6 +60,7 @@ from workers.engines.sql.wire import (
     ListDatabases,
     ListSessions,
     ListVisible,
+    MayRun,
     MayWrite,
     NodeState,
     OpenTables,
@@ -162,6 +163,7 @@ class SqlService:
         self.catch_up: Callable[[], Awaitable[None]]  # fetches the leader's catalog; raises ReplyError
         self.refresh: Callable[[], Awaitable[None]]  # the same, unless the leader does not reply in a moment
         self.may_write: Callable[[MayWrite], Awaitable[Visible]]
+        self.first_denial: Callable[[MayRun], list[str]]
         self.note_activity: Callable[[PortActivity], None]
         self.note_denial: Callable[[Denied], None]
         # Authenticates a client of the PostgreSQL protocol; raises SqlError.
@@ -243,9 +245,12 @@ class SqlService:
         self._disconnect_clients(Disconnect(user))
 
     def user_changed(self, before: User, after: User) -> None:
-        """If the user has lost a right to a table, ends those of its connections that could still use it."""
+        """If the user has lost a right to a table or to SQL, ends those of its connections that could still use it."""
         self._change_counter.increase()
-        if self._host.boot.ports.sql and any(_user_loses_access(before, after, table) for table in self.declared):
+        if self._host.boot.ports.sql and (
+            self.first_denial(MayRun(after.name, []))
+            or any(_user_loses_access(before, after, table) for table in self.declared)
+        ):
             self._disconnect_clients(Disconnect(after.name, only_unfinished=True))
 
     def _disconnect_clients(self, wanted: Disconnect) -> None:
@@ -339,6 +344,8 @@ class SqlService:
                 return self._list_uncommitted_ddl(block)
             case MayWrite() as asked:
                 return self.may_write(asked)
+            case MayRun() as asked:
+                return self.first_denial(asked)
             case PortActivity() as report:
                 return self.note_activity(report)
             case Denied() as denied:

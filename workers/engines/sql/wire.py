@@ -96,7 +96,7 @@ class Disconnect(Struct, frozen=True, tag="disconnect"):
     address: str = ""  # this and the next fields filter as in CLIENT KILL
     local_address: str = ""
     age_s: int = 0
-    only_unfinished: bool = False  # only those with unread rows of a cursor, or uncommitted writes
+    only_unfinished: bool = False  # only those that listen, or have unread rows of a cursor or uncommitted writes
 
 
 class SignalSession(Struct, frozen=True, tag="signal"):
@@ -273,6 +273,14 @@ class MayWrite(Struct, frozen=True, tag="may-write"):
     block: int = 0  # the session's DDL transaction, or 0
 
 
+class MayRun(Struct, frozen=True, tag="may-run"):
+    """Check a user's permission for Redis commands, which must be known and have a valid arity. Reply: [], or the
+    first denial as "command", "key" or "channel", and its name."""
+
+    user: bytes
+    commands: list[tuple[bytes, ...]]
+
+
 class Denied(Struct, frozen=True, tag="denied"):
     """A statement was refused for lack of rights: note it in ACL LOG. Reply: null."""
 
@@ -404,6 +412,7 @@ ToWorker = (
     | GetDefinitions
     | ListChanges
     | LockCall
+    | MayRun
     | MayWrite
     | Denied
     | PortActivity

@@ -11,7 +11,7 @@ from itertools import dropwhile
 
 from msgspec import structs
 
-from nodedb_node.native.access import OK
+from nodedb_node.native.access import DENIED_CHANNEL, DENIED_COMMAND, OK
 from nodedb_node.native.index import PLACES
 from workers import resp
 from workers.acl.access import AccessControl
@@ -40,6 +40,7 @@ from workers.engines.sql.wire import (
     Declare,
     Denied,
     EndClaims,
+    MayRun,
     MayWrite,
     Redefine,
     RestoreTables,
@@ -57,11 +58,13 @@ from workers.sidecar.link import Refused
 BEGINNINGS, ENDINGS = ("BEGIN", "START"), ("COMMIT", "END", "ROLLBACK", "ABORT")  # of a transaction
 ALL_WRITES = ("INSERT", "UPDATE", "DELETE")
 NOT_UNDONE = "ERR the SQL command cannot roll back the definitions that it has changed (use the PostgreSQL port)"
+DENIED_NAME_BYTES = 256
 PEEK_WORDS = 64  # leading words searched for the options of BEGIN and COMMIT
 # These statements need no scanner, which takes 7 MiB in each worker.
 PLAIN_START = re.compile(r"[ \n]*(SELECT|WITH|INSERT|UPDATE|DELETE)[ \n]", re.IGNORECASE | re.ASCII)
 # A query without these words changes nothing, so it may run twice. U& begins a name with escapes.
-EFFECTS = re.compile(r"\b(?:insert|update|delete|merge|into|nextval|setval)\b|u&")
+EFFECTS = re.compile(r"\b(?:insert|update|delete|merge|into|nextval|setval|redis_call|pg_notify)\b|u&")
+WRITING_CALLS = re.compile("redis_call|pg_notify", re.IGNORECASE)
 SEARCHED_CHARS = 1 << 16  # the longest text that is searched for them, which takes about a millisecond
 
 
@@ -77,6 +80,17 @@ class AuthorizedCatalog:
 
     def _may_run_sql(self, user: bytes) -> bool:
         return self.may_run(user, [b"sql", b""])
+
+    def first_denial(self, asked: MayRun) -> list[str]:
+        if (known := self._access.find_user(asked.user)) is None or not self._may_run_sql(asked.user):
+            return ["command", "sql"]
+        for command in asked.commands:
+            verdict, place = self._access.check_command_permission(known, [*command])
+            if verdict != OK:
+                kind = {DENIED_COMMAND: "command", DENIED_CHANNEL: "channel"}.get(verdict, "key")
+                name = command[0].lower() if verdict == DENIED_COMMAND else command[place]
+                return [kind, name[:DENIED_NAME_BYTES].decode(errors="replace").replace("\0", "?")]
+        return []
 
     def rights(self, user: bytes, database: str) -> Rights:
         """What the user may do with each table, provided that it may read it."""
@@ -146,6 +160,8 @@ class AuthorizedCatalog:
         user, known = asked.user, self._access.find_user(asked.user)
         if known is None or not self._may_run_sql(user):
             self._access.note_denial("command", b"sql", user, asked.client)
+        elif asked.denied[:1] == ("",):  # by redis_call
+            self._access.note_denial(asked.denied[1], asked.denied[2].encode(), user, asked.client)
         elif asked.denied:
             name, *verbs = asked.denied
             table = claims.tables_by_name(self._service.declared).get(catalog_name(asked.database, name).lower())
@@ -337,7 +353,7 @@ async def sql(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     asked = RunCommand(ctx.user, text, ctx.resp, ctx.output_bytes_max, ctx.session.sql_begun, f"id={client_id_of(ctx)}")
     if first in QUERY_STARTS and len(text) <= SEARCHED_CHARS and not EFFECTS.search(text.lower()):
         return await ctx.sql.query(asked)
-    reply = await ctx.sql.command(asked, first in (*WRITES, "TRUNCATE"))
+    reply = await ctx.sql.command(asked, first in (*WRITES, "TRUNCATE", "NOTIFY") or bool(WRITING_CALLS.search(text)))
     if reply.startswith(b"-"):
         return reply
     has_defined = ctx.session.sql_has_defined or (first in DEFINING and bool(ctx.session.sql_begun))

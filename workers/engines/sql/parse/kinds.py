@@ -64,7 +64,8 @@ class Kind(Enum):
     FETCH = ("FETCH",), Trait.GIVES_ROWS | Trait.IS_EXTENDED
     MOVE = ("MOVE",), Trait.IS_EXTENDED
     CLOSE = ("CLOSE",), Trait.NONE
-    UNLISTEN = ("UNLISTEN",), Trait.NONE
+    LISTEN = ("LISTEN", "UNLISTEN"), Trait.NONE
+    NOTIFY = ("NOTIFY",), Trait.NONE
     EMPTY = ("",), Trait.NONE
     UNKNOWN = (), Trait.NONE
 

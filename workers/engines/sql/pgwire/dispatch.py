@@ -15,6 +15,7 @@ from msgspec import msgpack, structs
 
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery, may_call_advisory
+from workers.engines.sql.parse.effect_calls import effect_query
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.postgres import Statement, parse
 from workers.engines.sql.parse.scanner import cached_by_text, identifiers_in_text
@@ -40,7 +41,7 @@ T = TypeVar("T")
 
 @cached_by_text
 def _concerns_only_tables(text: str) -> bool:
-    return not (may_call_advisory(text) or may_signal(text) or may_query_catalog(text))
+    return not (effect_query(text) or may_call_advisory(text) or may_signal(text) or may_query_catalog(text))
 
 
 class Dispatcher:
@@ -81,6 +82,8 @@ class Dispatcher:
             await self.session.wait_while_paused(text)
             if _concerns_only_tables(text):
                 return await self.session.run_statement(text, parameters)
+            if query := effect_query(text):
+                return await self.session.effects.run_calls(query, lambda rest: self._route_statement(rest, parameters))
             if (advisory := AdvisoryQuery(text)).calls:
                 if advisory.setting:
                     self._settings.put(*advisory.setting)
@@ -96,8 +99,8 @@ class Dispatcher:
 
     async def stream_query(self, text: str, take: Take) -> StatementResult:
         """Passes rows to `take` while they are computed, as a cursor does, and returns the others. A query that takes
-        locks may run several times, and signals replace a column, so these return all their rows. Raises SqlError."""
-        if may_call_advisory(text) or may_signal(text) or has_locking_clause(parse(text)):
+        locks may run several times, and calls may replace a column, so these return all rows. Raises SqlError."""
+        if effect_query(text) or may_call_advisory(text) or may_signal(text) or has_locking_clause(parse(text)):
             return await self.run_statement(text, ())
         session = self.session
         usual_limit_ms = session.timeout_max_ms
@@ -158,6 +161,8 @@ class Dispatcher:
 
     async def describe(self, text: str) -> pa.Schema | None:
         """Raises SqlError."""
+        if query := effect_query(text):
+            return query.result_schema(await self.describe(query.text))
         if (advisory := AdvisoryQuery(text)).calls:
             text = advisory.without_calls()
         elif (signals := SignalQuery(text)).calls:
@@ -179,7 +184,9 @@ class Dispatcher:
 
     async def infer_parameter_types(self, text: str, count: int) -> list[int]:
         """The types that the parameters should have."""
-        if (advisory := AdvisoryQuery(text)).calls:
+        if query := effect_query(text):
+            text = query.text
+        elif (advisory := AdvisoryQuery(text)).calls:
             text = advisory.with_typed_keys()
         text = SignalQuery(text).text
         # Only the list of all tables is sure to have one that another node has just created.

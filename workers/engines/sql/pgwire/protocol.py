@@ -18,6 +18,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.around_queries import Copy, parse_copy, parse_declare, parse_fetch
+from workers.engines.sql.parse.effect_calls import effect_query
 from workers.engines.sql.parse.kinds import Kind, classify, executed_statement, kind_of, set_config_arguments
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.postgres import Tree
@@ -54,6 +55,7 @@ from workers.engines.sql.pgwire.requests import (
     RollBack,
     RunStatement,
     StartTls,
+    StopListening,
     Unlock,
 )
 from workers.engines.sql.pgwire.settings import SessionSettings
@@ -64,7 +66,9 @@ from workers.engines.sql.pgwire.statements import (
     parse_prepare,
     split_statements,
 )
+from workers.engines.sql.session import effects
 from workers.engines.sql.session.known_settings import ROLE_SETTINGS
+from workers.engines.sql.session.listeners import Listener
 from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
@@ -120,6 +124,7 @@ class Protocol:
         self.honors_check = False  # but not right after a login or a pool's check, which promise a usable connection
         self.settings = SessionSettings("", {})
         self._reported = dict[str, str]()  # the settings as the client knows them
+        self.listener = Listener()  # the session's, after the login
 
     @property
     def has_unfinished_work(self) -> bool:
@@ -287,9 +292,20 @@ class Protocol:
                 yield from self._end_transaction(commit=True)
             except SqlError as fault:
                 self.written.append(wire.error(fault))
+            if self.listener.channels:
+                self._write_notifications()
         self.written.append(wire.ready_for_query(self._state))
         self._is_ready = True
         self.state_changed_s = self._clock()
+
+    def write_notifications_if_idle(self) -> bool:
+        """Writes some of those that wait, but only between transactions. Returns whether it did."""
+        return self._state == "I" and self._is_ready and self._write_notifications()
+
+    def _write_notifications(self) -> bool:
+        taken = self.listener.take(UNSENT_BYTES)
+        self.written += [wire.notification(one.pid, one.channel, one.payload) for one in taken]
+        return bool(taken)
 
     def _end_transaction(self, commit: bool) -> Talk[None]:
         """Ends the transaction."""
@@ -431,7 +447,8 @@ class Protocol:
         if not returns_rows(bound.text):
             self.written.append(wire.NO_ROWS)
             return
-        if not self._buffer.startswith(b"E") and bound.portal is None and kind_of(bound.text).writes_rows:
+        writes = kind_of(bound.text).writes_rows or effect_query(bound.text)
+        if writes and not self._buffer.startswith(b"E") and bound.portal is None:
             schema = yield Describe(cast_parameters(bound.statement, "NULL"))  # only Execute may write
             self._send_description(schema, bound.formats)
             return
@@ -582,6 +599,8 @@ class Protocol:
             raise SqlError("42601", "a cursor needs a query")
         if SignalQuery(query).calls:
             raise SqlError(*IN_CURSOR)
+        if effect_query(query):
+            raise SqlError(*effects.IN_CURSOR)
         portal = yield from self._run_in_session(postgres.parse(query), values)
         self._cursors.open(name, portal, holds or self._is_own_transaction, self.settings.savepoint_count)
         return Portal("DECLARE CURSOR")
@@ -601,6 +620,8 @@ class Protocol:
             self._cursors.close()
             self.settings.reset("all")
             yield Unlock(None)
+            if self.listener.channels:
+                yield StopListening()
         if target in ("ALL", "SEQUENCES"):
             yield ForgetSequences()
         return Portal(f"DISCARD {target}")
@@ -779,7 +800,6 @@ CONNECTION_HANDLERS: dict[Kind, Callable[[Protocol, postgres.Statement, Values],
     Kind.MOVE: Protocol._fetch,
     Kind.CLOSE: Protocol._close_cursor,
     Kind.COPY: Protocol._copy,
-    Kind.UNLISTEN: lambda *_: Portal("UNLISTEN"),
 }
 
 
@@ -792,4 +812,5 @@ def _check_length(text: str) -> str:
 @cached_on_argument
 def _needs_commit(statement: postgres.Statement) -> bool:
     kind = classify(executed := executed_statement(statement))
-    return kind.changes or kind is Kind.SET_CONSTRAINTS or has_locking_clause(executed)
+    adds_step = kind.changes or kind in (Kind.SET_CONSTRAINTS, Kind.LISTEN, Kind.NOTIFY)
+    return adds_step or has_locking_clause(executed) or bool(effect_query(statement.text))

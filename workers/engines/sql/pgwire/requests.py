@@ -101,6 +101,11 @@ class ForgetSequences:
 
 
 @dataclass(frozen=True, slots=True)
+class StopListening:
+    """Stop listening to all channels."""
+
+
+@dataclass(frozen=True, slots=True)
 class AskIsMirror:
     """Reply: whether the cluster is a mirror. Raises SqlError."""
 
@@ -141,6 +146,7 @@ Request = (
     | Unlock
     | AskIsMirror
     | ForgetSequences
+    | StopListening
     | Describe
     | ListCopiedColumns
     | InferTypes

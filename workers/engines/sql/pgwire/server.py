@@ -51,6 +51,7 @@ from workers.engines.sql.pgwire.requests import (
     RollBack,
     RunStatement,
     StartTls,
+    StopListening,
     Unlock,
 )
 from workers.engines.sql.pgwire.wire import error
@@ -253,6 +254,12 @@ class Client(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._drained.set()
+        self._loop.call_soon(self._send_notifications)
+
+    def _send_notifications(self) -> None:
+        """Sends them to a client that is idle, as fast as it reads."""
+        while not self._gone and self._drained.is_set() and self._protocol.write_notifications_if_idle():
+            self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancels the running statement, whose thread could otherwise run forever, and lets the task end."""
@@ -274,7 +281,7 @@ class Client(asyncio.Protocol):
     def matches_kill_filter(self, wanted: Disconnect) -> bool:
         if self._user is None or wanted.user not in (None, self._user.encode()):
             return False
-        if wanted.only_unfinished and not self._protocol.has_unfinished_work:
+        if wanted.only_unfinished and not (self._protocol.has_unfinished_work or self._protocol.listener.channels):
             return False
         peer, own = (_format_address(self._transport.get_extra_info(name)) for name in ("peername", "sockname"))
         old = time.monotonic() - self._opened_s >= wanted.age_s
@@ -465,6 +472,8 @@ class Client(asyncio.Protocol):
                 self._limit.reschedule(None)
                 self._user = self._dispatcher.user
                 self._dispatcher.session.locks.on_loss = lambda: self.terminate(LOCK_LOST)
+                listener = self._protocol.listener = self._dispatcher.session.listener
+                listener.on_arrival, listener.on_loss = self._send_notifications, self.end_after_transaction
                 return self._dispatcher.user
             case _:
                 return await self._call_session(question)
@@ -506,6 +515,8 @@ class Client(asyncio.Protocol):
 
     async def _await_input(self) -> None:
         self._flush()
+        if self._protocol.listener.channels:
+            self._send_notifications()
         self._input = self._loop.create_future()
         if self._paused:
             self._resume_reading()
@@ -529,6 +540,8 @@ class Client(asyncio.Protocol):
             case Unlock(kept):
                 locks = self._require_dispatcher.session.locks
                 await (locks.release_all_advisory() if kept is None else locks.release_everywhere(kept))
+            case StopListening():
+                self._require_dispatcher.session.effects.stop_listening()
             case AskIsMirror():
                 return await self._require_dispatcher.is_mirror()
             case ForgetSequences():

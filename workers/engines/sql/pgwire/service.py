@@ -53,6 +53,7 @@ class PortBackend:
             result.user, connection, self._numbers, self._call_worker, self._read_keys, database, result.database
         )
         session = Session(self._node, result.user.encode(), result.database)
+        session.pid = connection.pid
         return Dispatcher(result.user, database, session, self._catalogs, facts)
 
     async def forward_cancel(self, request: SignalSession) -> None:

@@ -64,6 +64,10 @@ def notice(text: str) -> bytes:
     return message(b"N", f"SNOTICE\0VNOTICE\0C00000\0M{text}\0\0".encode())
 
 
+def notification(pid: int, channel: str, payload: str) -> bytes:
+    return message(b"A", pid.to_bytes(4) + f"{channel}\0{payload}\0".encode())
+
+
 def copy_response(kind: bytes, count: int, is_binary: bool) -> bytes:
     """Begins COPY with so many columns. kind: G = from the client, H = to the client."""
     return message(kind, struct.pack(">bh", is_binary, count) + is_binary.to_bytes(2) * count)

@@ -18,6 +18,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
 from workers.engines.sql.parse import databases, dml, owned_ddl, postgres
+from workers.engines.sql.parse.effect_calls import effect_query
 from workers.engines.sql.parse.kinds import Kind, classify, executed_statement
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.scanner import identifiers_in_text
@@ -28,6 +29,7 @@ from workers.engines.sql.read.locking_reads import RowLocker, Views
 from workers.engines.sql.session import explain
 from workers.engines.sql.session.databases import Databases
 from workers.engines.sql.session.definitions import Definitions
+from workers.engines.sql.session.effects import SessionEffects
 from workers.engines.sql.session.known_settings import NEUTRAL_VALUES, WITHOUT_EFFECT, is_neutral
 from workers.engines.sql.session.large_writes import LargeWrites
 from workers.engines.sql.session.queries import Queries
@@ -82,10 +84,13 @@ class Session(SessionState):
         self._definitions = Definitions(self, self._queries, self._writes)
         self._large_writes = LargeWrites(self, self._queries, self._writes, self._definitions)
         self._databases = Databases(self, self._change_database)
-        self.commit = self._definitions.commit
+        self.effects = SessionEffects(self, self._writes, self._definitions)
+        self.commit = self.effects.commit
 
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
         """Runs one statement, with values for $1, $2 and so on. Raises SqlError."""
+        if query := effect_query(text):
+            return await self.effects.run_calls(query, lambda rest: self.run_statement(rest, parameters))
         statement = postgres.parse(text)
         self.cancelled = False
         rows = await self._queries.select_directly(statement, parameters) if statement.kind == "SelectStmt" else None
@@ -104,7 +109,8 @@ class Session(SessionState):
         """Returns when CLIENT PAUSE lets the statement begin. The node's deadline does not apply. Raises SqlError."""
         if self.node.pause_mode() == PAUSE_NONE:
             return
-        self.cancelled, writes = False, classify(executed_statement(postgres.parse(text))).changes
+        self.cancelled, kind = False, classify(executed_statement(postgres.parse(text)))
+        writes = kind.changes or kind is Kind.NOTIFY or effect_query(text)
         holding = (PAUSE_WRITES, PAUSE_ALL) if writes else (PAUSE_ALL,) if holds_reads else ()
         try:
             async with asyncio.timeout(self.timeout_ms / 1000 or None):
@@ -225,6 +231,9 @@ class Session(SessionState):
         statement, parameters, _ = request
         with self.transaction.unrecorded_reads(), self.sequences.dry_run():
             return _selected(await self._queries.run_read_statement(statement, parameters, False, locks=False))
+
+    async def _run_channel_statement(self, request: Request) -> StatementResult:
+        return await self.effects.run_channel_statement(request.statement)
 
     async def _run_lock(self, request: Request) -> StatementResult:
         if not self.dialect.postgres:
@@ -399,6 +408,7 @@ class Session(SessionState):
             raise lost
 
     async def close(self) -> None:
+        self.effects.stop_listening()
         try:
             await self._definitions.roll_back()
         finally:
@@ -422,6 +432,8 @@ HANDLERS: dict[Kind, Callable[[Session, Request], Awaitable[StatementResult]]] =
     Kind.CHECK: Session._run_table_statement,
     Kind.MAINTENANCE: Session._run_maintenance,
     Kind.LOCK: Session._run_lock,
+    Kind.LISTEN: Session._run_channel_statement,
+    Kind.NOTIFY: Session._run_channel_statement,
     Kind.BEGIN: Session._run_transaction_statement,
     Kind.END: Session._run_transaction_statement,
     Kind.SAVEPOINT: Session._run_transaction_statement,

@@ -30,6 +30,7 @@ from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import SERIES, Table
 from workers.engines.sql.session.database_scope import DatabaseScope, WholeCatalog
+from workers.engines.sql.session.listeners import Listener, NotificationFeed
 from workers.engines.sql.txn.fences import SchemaFenceCache, TableRedefined
 from workers.engines.sql.txn.marks import KeyClient
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep, Transaction
@@ -37,6 +38,7 @@ from workers.engines.sql.wire import (
     DUCKDB,
     DatabaseListing,
     Denied,
+    MayRun,
     MayWrite,
     SessionInfo,
     SignalOutcome,
@@ -99,6 +101,7 @@ class SessionBackend(WholeCatalog, Protocol):
     locks: LockClient
     versions: dict[int, int]  # the versions of the tables whose rows it holds, by number
     fences: SchemaFenceCache
+    notifications: NotificationFeed
     plans: PlanCache
     statement_counts: memoryview  # by Way
     watchdog: Watchdog
@@ -108,6 +111,7 @@ class SessionBackend(WholeCatalog, Protocol):
     async def list_databases(self) -> DatabaseListing: ...
     async def list_sessions(self, user: bytes) -> list[SessionInfo]: ...
     async def signal_session(self, request: SignalSession) -> SignalOutcome: ...
+    async def may_run(self, asked: MayRun) -> list[str]: ...
     async def note_denial(self, denied: Denied) -> None:
         """Raises Refused."""
 
@@ -119,6 +123,8 @@ class SessionState:
         """database: empty for the main one."""
         self.node, self.user, self.database = node, user, database
         self.catalog = DatabaseScope(node, database)
+        self.pid = 0  # of a client of the PostgreSQL port
+        self.listener = Listener(database)
         self.dialect = DUCKDB
         self.timeout_max_ms = node.timeout_ms
         self.timeout_ms = 0  # the client's statement timeout, or 0 for the node's

@@ -33,7 +33,7 @@ async def commit_while_locked(
 ) -> None:
     """Commits if the marks hold and the session has its locks. Raises SqlError."""
     if not (locks and commands) or (is_one_step and not locks.relies_on_advisory):
-        await keys.commit(marks, commands)
+        await (keys.commit_without_watch(commands) if commands and not marks else keys.commit(marks, commands))
         return
     loss_mark = (await keys.watch_key_versions([*marks, LOSS_KEY]))[LOSS_KEY]
     if not await locks.are_still_held(loss_mark):

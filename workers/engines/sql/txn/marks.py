@@ -20,6 +20,7 @@ from nodedb_node.routing.table import vshard_of_slot
 from workers.engines.sql.database import to_sql_error
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.table import Command
+from workers.engines.sql.txn.effects import NOTIFICATIONS_KEY, failed_command_error
 from workers.engines.sql.txn.ranges import GUARD_REFUSAL, SeenRange, compare_command
 from workers.sidecar.link import Refused
 
@@ -217,9 +218,10 @@ class KeyClient:
             raise SqlError(*CONFLICT)
         if isinstance(replies, ErrorReply) and replies.line.startswith((b"-UNKNOWN", b"-DEADLINE")):
             raise SqlError(*UNKNOWN)
+        if isinstance(replies, ErrorReply) and (failure := failed_command_error(replies.line)):
+            raise failure
         _raise_errors([*queued, replies])
-        if ErrorReply in map(type, replies):
-            failed = [reply for reply in replies if isinstance(reply, ErrorReply)]
+        if ErrorReply in map(type, replies) and (failed := _failures(commands, replies)):
             message = f"{len(failed)} of {len(replies)} commands of the commit failed, and the others were applied"
             raise SqlError("58000", message, str(failed[0]))
 
@@ -242,6 +244,12 @@ def _parse_key_versions(replies: list[bytes]) -> Marks:
 
 def _is_wrong_type(reply: Any) -> bool:
     return isinstance(reply, ErrorReply) and reply.line.startswith(WRONG_TYPE)
+
+
+def _failures(commands: Sequence[Command], replies: list[Any]) -> list[ErrorReply]:
+    """A client that has replaced the stream of notifications has ended all listeners, so nobody misses one."""
+    errors = (pair for pair in zip(commands, replies, strict=True) if isinstance(pair[1], ErrorReply))
+    return [reply for command, reply in errors if not (command[1] == NOTIFICATIONS_KEY and _is_wrong_type(reply))]
 
 
 def _checked_replies(replies: list[Any]) -> list[Any]:

@@ -42,6 +42,7 @@ from workers.engines.sql.schema.owned_keys import fences_prefix, index_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence, LastValues
 from workers.engines.sql.schema.table import Command, ForeignKey, Table
 from workers.engines.sql.txn.dependencies import Dependencies
+from workers.engines.sql.txn.effects import Effects
 from workers.engines.sql.txn.fences import Newest
 from workers.engines.sql.txn.lock_loss import commit_while_locked
 from workers.engines.sql.txn.marks import (
@@ -131,6 +132,7 @@ class StatementStep:
     commands: list[Command] = field(default_factory=list)
     dependencies: Dependencies = field(default_factory=Dependencies)
     parents: Marks = field(default_factory=dict)  # keys locked FOR KEY SHARE, which must still exist at the commit
+    effects: Effects | None = None  # Redis commands and notifications, which follow all rows
     # For an owned table:
     entries: Entries = field(default_factory=dict)
     references: list[ForeignKeyChange] = field(default_factory=list)  # references that are checked at the commit
@@ -152,7 +154,8 @@ class StatementStep:
 
     @property
     def size(self) -> int:
-        return sum(map(len, chain.from_iterable(self.commands))) + FRAME_BYTES * sum(map(len, self.commands))
+        size = sum(map(len, chain.from_iterable(self.commands))) + FRAME_BYTES * sum(map(len, self.commands))
+        return size + self.effects.size if self.effects else size
 
     @property
     def versions_to_check(self) -> Marks:
@@ -230,6 +233,13 @@ class Transaction:
     @property
     def steps(self) -> Sequence[StatementStep]:
         return self._steps
+
+    @property
+    def has_effects(self) -> bool:
+        return any(step.effects for step in self._steps)
+
+    def effects_of_steps(self, first: int = 0) -> Effects:
+        return Effects.merge(step.effects for step in self._steps[first:] if step.effects)
 
     @property
     def fenced(self) -> set[str]:
@@ -711,6 +721,9 @@ class Transaction:
                 self.add_step(await self._check_deferred_constraints(references))
             marked, commands = [*self._checked.items(), *self._checked_again], self._build_commit_commands(self._steps)
             commands += log.build_commit_commands if log else []
+            if self.has_effects:
+                _refuse_rows_after_commands(self._steps)
+                commands += self.effects_of_steps().build_commit_commands()
             checks_reads = self.isolation is Isolation.SERIALIZABLE and commands
             marked += self._read.items() if checks_reads else ()
             await (self._commit_with_ranges if checks_reads and self._ranges else self._commit)(marked, commands, log)
@@ -762,6 +775,16 @@ class Transaction:
             raise StaleRead
         await self._renew_marks(marked)
         return await self._recheck_parent_rows(parents)
+
+
+def _refuse_rows_after_commands(steps: Sequence[StatementStep]) -> None:
+    """Redis commands are applied after all rows, which must not reverse the order of two writes to one key."""
+    keys = set[bytes]()
+    for step in steps:
+        keys.update(key for command in (step.effects.commands if step.effects else ()) for key in command.keys)
+        if keys and step.table and not keys.isdisjoint(map(str.encode, step.rows)):
+            message = f'a row of "{step.table.name}" was written after redis_call on its key'
+            raise SqlError("0A000", message, "write the row first")
 
 
 def _prefix_filter(prefixes: list[str]) -> Callable[[bytes], bool]:
