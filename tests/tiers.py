@@ -16,7 +16,7 @@ STANDARD_PROCESS_FILES = {
     for name in """
     admin blocking cluster_life engines eviction functions lost_rights moments monitor multikey operators planned_stop
     postgresql pubsub recorder refusals remotewrite script_calls scripts search series sql_blocks sql_owned sql_plans
-    sql_jobs sql_races sql_writes streams tracking transactions
+    sql_races sql_writes streams tracking transactions
     """.split()  # noqa: SIM905
 }
 # These tests are in the standard tier despite their marks.

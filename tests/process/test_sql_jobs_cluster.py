@@ -92,15 +92,14 @@ class Producers:
     """One thread for each node. Every third transaction is rolled back."""
 
     def __init__(self, cluster):
-        self.cluster, self.stopping = cluster, threading.Event()
-        self.acknowledged = []
-
-    def run(self, node):
         import rq
 
-        # RQ only fills its pipeline, but first asks a server for its version.
-        queue = rq.Queue("mail", connection=redis.Redis(port=self.cluster.port(node)))
-        queue.get_redis_server_version()
+        self.cluster, self.stopping = cluster, threading.Event()
+        self.acknowledged = []
+        self.queue = rq.Queue("mail", connection=redis.Redis(port=cluster.port(1)))
+        self.queue.get_redis_server_version()  # from now on RQ only fills pipelines
+
+    def run(self, node):
         turns = itertools.count(1)
         while not self.stopping.wait(0.05):
             port = self.cluster.port(node, SQL_PORT_OFFSET)
@@ -109,7 +108,7 @@ class Producers:
                 closing(psycopg.connect(host="127.0.0.1", port=port, user="default", autocommit=True)) as db,
             ):
                 while not self.stopping.is_set():
-                    self.order(db, queue, commits=next(turns) % 3 > 0)
+                    self.order(db, self.queue, commits=next(turns) % 3 > 0)
 
     def order(self, db, queue, commits):
         insert = """INSERT INTO orders (item) VALUES ('bell')
