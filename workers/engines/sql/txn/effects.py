@@ -161,7 +161,7 @@ def failed_command_error(line: bytes) -> SqlError | None:
         return None
     command, reply, word = found.groups()
     code = "42809" if word == "WRONGTYPE" else "53200" if REFUSALS.get(word) == "53200" else "22023"
-    return SqlError(code, f"the Redis command {command} failed: {reply}", "the transaction was rolled back")
+    return SqlError(code, f"the Redis command {command} failed: {reply}", "nothing was written")
 
 
 # ---- notifications ----
