@@ -10,7 +10,7 @@ import psycopg
 import pytest
 import redis
 
-from tests.process.node import PATIENT, REPLY_S, ROOT, Node, wait_for
+from tests.process.node import PATIENT, REPLY_S, ROOT, Node, retried
 from tests.process.test_postgresql import again, connected
 from workers.engines.sql.txn.effects import ENTRIES_KEPT, NOTIFICATIONS_KEY
 
@@ -334,7 +334,7 @@ def test_a_listener_that_falls_far_behind_is_disconnected(db, connect):
 def test_a_listener_that_may_have_missed_a_notification_is_disconnected(db, connect, keys):
     """Without owned tables, a client can do to the stream what time does when a node lags."""
     db.execute("DROP TABLE IF EXISTS items, orders")
-    wait_for(lambda: keys.execute_command("SQL", "SHOW TABLES") == [[b"name"], [b"users"]], "the drop", REPLY_S)
+    retried(lambda: keys.delete(NOTIFICATIONS_KEY), "belongs to the SQL table")
     for break_stream in (
         lambda: keys.xadd(NOTIFICATIONS_KEY, {"n": b"\x90"}, maxlen=1, approximate=False),
         keys.flushall,
