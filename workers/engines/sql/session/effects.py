@@ -155,7 +155,8 @@ class SessionEffects:
                 await feed.catch_up()
 
     def stop_listening(self) -> None:
-        self._state.node.notifications.restrict(self._state.listener, frozenset())
+        if self._state.listener.channels:
+            self._state.node.notifications.restrict(self._state.listener, frozenset())
 
 
 def _effects_of_rows(query: EffectQuery, rows: pa.Table, state: SessionState) -> Effects:
