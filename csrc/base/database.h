@@ -22,6 +22,7 @@
 #include "base/nd.h"
 
 #define ND_DATABASES 16
+#define ND_FLUSH_SPARES_TABLES 32 /* is added to the database number of nd.empty */
 #define ND_DB_HIDDEN ND_DATABASES
 #define ND_DB_HIDDEN_MARK 64 /* 32 and 48 mark the rows that expire hash fields (commands/hash.c) */
 #define ND_OWN_PREFIX "\0once\0"

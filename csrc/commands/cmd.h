@@ -65,6 +65,7 @@
 #define ND_TRAIT_TELLS_TIME 1048576
 #define ND_TRAIT_COUNTS_REPLICAS 2097152
 #define ND_TRAIT_SELECTS_DB 4194304
+#define ND_TRAIT_READS_ALL_GROUPS 8388608
 
 #define ND_CMD_IDS_MAX 1024
 /* The highest apply level that this version knows. An entry's header has the cluster's level in use. The level

@@ -197,6 +197,8 @@ static void cmd_ltrim(nd_cmd *c)
     } else if (!cmd_stopped(c)) {
         cmd_remove_range(&h, from + n, count - from - n);
         cmd_remove_range(&h, 0, from);
+        if (h.exists)
+            cmd_note_empty_write(c);
     }
     cmd_reply_ok(c);
 }
@@ -296,6 +298,8 @@ static void lmove_command(nd_cmd *c, bool from_left, bool to_left)
         nd_coll_remove(&from, &p, 1);
         nd_coll *into = same ? &from : &to;
         insert_at(into, to_left ? 0 : nd_coll_count(into), &value);
+    } else {
+        cmd_note_empty_write(c);
     }
     cmd_reply_bulk(c, &value);
     free(copy);

@@ -15,6 +15,7 @@
 #include "store/coll.h"
 #include "store/damage.h"
 #include "store/expiry.h"
+#include "store/fetch.h"
 #include "store/once.h"
 #include "store/table_names.h"
 #include "store/table_usage.h"
@@ -135,9 +136,9 @@ static int key_cmp(const void *a, const void *b)
 
 /* Deletes the database's rows in one vShard. It goes in key order, so that orphans get the same numbers on all
  * replicas. Returns the number of rows, or < 0. */
-static int drop_database(nd_cmd *c, uint32_t db)
+static int drop_database(nd_cmd *c, uint32_t db, bool spares_tables)
 {
-    found_keys f = {.db = db};
+    found_keys f = {.db = db, .spared_tables = {(const uint8_t *)"?", spares_tables}};
     uint64_t cursor = 0;
     int rows;
     do
@@ -162,27 +163,32 @@ static int drop_database(nd_cmd *c, uint32_t db)
 /* nd.dropdb db: reads the whole vShard. Only old logs have it. */
 void cmd_nd_dropdb(nd_cmd *c)
 {
-    int rows = drop_database(c, database_arg(c, 1));
+    int rows = drop_database(c, database_arg(c, 1), false);
     if (rows < 0)
         cmd_record_store_error(c, rows);
     else
         nd_reply_int(c->reply, rows);
 }
 
-/* nd.empty key db: empties one database, or all (db = 16), in the key's vShard. Used for flushes in a transaction. */
+/* nd.empty key db: empties one database, or all (db = 16), in the key's vShard. Used for flushes in a transaction.
+ * With ND_FLUSH_SPARES_TABLES added to db, keys that may belong to tables stay. */
 static void cmd_nd_empty(nd_cmd *c)
 {
     uint64_t db = 0, expiring;
-    if (!nd_parse_u64(c->argv[2].ptr, c->argv[2].len, &db) || db > ND_DATABASES) {
+    if (!nd_parse_u64(c->argv[2].ptr, c->argv[2].len, &db) || db % ND_FLUSH_SPARES_TABLES > ND_DATABASES) {
         nd_reply_error(c->reply, ERR_SYNTAX);
         return;
     }
+    const int has_tables = db >= ND_FLUSH_SPARES_TABLES ? nd_store_has_table_keys(c->store, c->vshard) : 0;
+    db %= ND_FLUSH_SPARES_TABLES;
     const uint64_t all = nd_store_count(c->store, c->vshard);
     const uint64_t own = db == ND_DATABASES ? all : nd_store_db_key_count(c->store, c->vshard, (uint32_t)db, &expiring);
     const bool whole = db == ND_DATABASES || is_only_database_in_vshard(c, c->vshard, own);
-    int rc = own == 0 ? 0
-             : whole  ? nd_flush_vshard_keeping_metadata(c->store, c->vshard)
-                      : drop_database(c, (uint32_t)db);
+    int rc = has_tables < 0 ? has_tables : 0;
+    if (rc == 0 && own > 0 && whole && !has_tables)
+        rc = nd_flush_vshard_keeping_metadata(c->store, c->vshard);
+    else if (rc == 0 && own > 0)
+        rc = drop_database(c, db == ND_DATABASES ? ALL_DATABASES : (uint32_t)db, has_tables);
     if (rc < 0)
         cmd_record_store_error(c, rc);
     else
@@ -341,6 +347,22 @@ static void cmd_nd_dbrows(nd_cmd *c)
             nd_reply_int(c->reply, (int64_t)rows);
         }
     }
+}
+
+/* nd.flushcost db: replies with the number of rows that nd.empty would scan in the group, or -1 if it would spare
+ * some, or wait for the disk. */
+static void cmd_nd_flushcost(nd_cmd *c)
+{
+    const uint32_t db = databases_arg(c, 1);
+    int64_t rows = 0;
+    for (uint32_t v = c->vshard_first; v <= c->vshard_last && rows >= 0; v++) {
+        const uint64_t own = database_row_count(c, v, db), all = database_row_count(c, v, ALL_DATABASES);
+        if (own > 0 && (db == 0 || db == ALL_DATABASES) && nd_store_has_table_keys(c->store, v) != 0)
+            rows = -1;
+        else if (own > 0 && own < all)
+            rows = nd_store_vshard_has_cold_data(c->store, v) ? -1 : rows + (int64_t)all;
+    }
+    nd_reply_int(c->reply, rows);
 }
 
 #define RANDOM_TRIES 100 /* attempts to find a key of the right database in a shared vShard */
@@ -650,6 +672,7 @@ const nd_cmd_reg nd_cmds_node[] = {
     {"nd_dropkeys", cmd_nd_dropkeys},
     {"nd_empty", cmd_nd_empty},
     {"nd_dbrows", cmd_nd_dbrows},
+    {"nd_flushcost", cmd_nd_flushcost},
     {"nd_dbsize", cmd_nd_dbsize},
     {"nd_place", cmd_nd_place},
     {"nd_ttls", cmd_nd_ttls},

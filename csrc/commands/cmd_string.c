@@ -259,6 +259,7 @@ static void cmd_append(nd_cmd *c)
     } else if ((uint64_t)row.len + more->len > ND_VALUE_BYTES_MAX) {
         nd_reply_non_redis_error(c->reply, ERR_TOO_LONG);
     } else if (more->len == 0) {
+        cmd_note_empty_write(c);
         nd_reply_int(c->reply, row.len);
     } else {
         write_range(c, 1, row.len, row.len, more);

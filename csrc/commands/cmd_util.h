@@ -28,6 +28,9 @@ static inline int cmd_record_store_error(nd_cmd *c, int rc)
     return rc;
 }
 
+/* For a write that has nothing to store, but that aborts a WATCH in Redis. */
+static inline void cmd_note_empty_write(nd_cmd *c) { cmd_record_store_error(c, nd_store_count_empty_change(c->store)); }
+
 static inline int cmd_count_hit_or_miss(nd_cmd *c, int found)
 {
     if (__builtin_expect(found < 0, 0))

@@ -252,6 +252,8 @@ bool nd_store_take_modified_flag(nd_store *s)
 
 uint64_t nd_store_change_count(const nd_store *s) { return s->changes; }
 
+int nd_store_count_empty_change(nd_store *s) { return nd_check_writable(s); }
+
 uint64_t nd_store_data_bytes(const nd_store *s) { return (int64_t)s->data_bytes > 0 ? s->data_bytes : 0; }
 
 bool nd_store_estimates_data_bytes(const nd_store *s)

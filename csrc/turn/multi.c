@@ -36,7 +36,7 @@ static const char TOO_LONG[] = "ERR this transaction is longer than 17 MiB: send
 static const char FLUSHES_BESIDE_SCRIPTS[] =
     "ERR FLUSHALL and FLUSHDB cannot be in a transaction with scripts, or with SORT over several slots";
 static const char LISTS_BETWEEN_WRITES[] =
-    "ERR KEYS, SCAN, DBSIZE and RANDOMKEY cannot be between the writes of a transaction: put them first or last";
+    "ERR listings and queries of all keys cannot be between the writes of a transaction: put them first or last";
 
 typedef struct multi {
     bytes commands, watches; /* encoded as in txn_request */
@@ -514,7 +514,7 @@ static bool queue_python_command(nd_engine *e, conn *c, const nd_cmdrow *row, co
         return refuse_command(e, c, TOO_LONG);
     python_queue_add(&m->python_commands, row, argv, argc, c->db | (m->writes ? QUEUED_AFTER_WRITE : 0),
                      m->n + m->python_commands.n);
-    m->lists_after_write |= m->writes && multikey_is_keyspace_command(row);
+    m->lists_after_write |= m->writes && (row->traits & ND_TRAIT_READS_ALL_GROUPS);
     if (command_has_name(row, "select"))
         apply_queued_select(c, &argv[1]);
     if (command_has_name(row, "script|load")) { /* a later EVALSHA must find the script */

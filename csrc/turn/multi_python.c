@@ -1,11 +1,13 @@
 /* multi_python.c: see multi_python.h. */
 #include "turn/multi_python.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/database.h"
 #include "base/slot.h"
 #include "commands/cmd_util.h"
+#include "groups/coordinator/intake.h"
 #include "turn/turn.h"
 
 #define NAME_BYTES 8 /* a hash tag: numbers below a million are enough to find one for each vShard */
@@ -105,4 +107,25 @@ uint32_t rewrite_flush(nd_engine *e, const conn *c, const nd_cmdrow *row, const 
     const char *db = numbers[strcmp(row->name, "flushall") == 0 ? ND_DATABASES : c->db];
     out[n++] = (nd_arg){(const uint8_t *)db, (uint32_t)strlen(db)};
     return n;
+}
+
+uint32_t nd_engine_encode_flush(nd_engine *e, uint32_t db, uint8_t buffer[ND_FLUSH_BYTES], nd_arg argv[4])
+{
+    const char (*names)[NAME_BYTES + 1] = names_of_vshards();
+    char number[16];
+    nd_arg words[FLUSH_ARGS] = {command_name_arg(e->empty_row)};
+    for (uint32_t v = 0; v < ND_VSHARDS; v++)
+        words[v + 1] = (nd_arg){(const uint8_t *)names[v], (uint32_t)strlen(names[v])};
+    const int digits = snprintf(number, sizeof number, "%u", db + ND_FLUSH_SPARES_TABLES);
+    words[FLUSH_ARGS - 1] = (nd_arg){(const uint8_t *)number, (uint32_t)digits};
+    bytes encoded = {0};
+    log_encode(&encoded, e->empty_row->id, ND_VSHARD_NONE, words, FLUSH_ARGS);
+    ND_ASSERT(TXN_HEAD_BYTES + encoded.len <= ND_FLUSH_BYTES);
+    memcpy(buffer + TXN_HEAD_BYTES, encoded.p, encoded.len);
+    const txn_request request = {
+        .commands = {buffer + TXN_HEAD_BYTES, (uint32_t)encoded.len}, .watches = {buffer, 0}, .n = 1};
+    free(encoded.p);
+    const bool is_distributed = e->cfg.workers > 1 || e->shared_n;
+    (is_distributed ? coordinator_encode_request : txn_encode_request)(e, &request, true, buffer, argv);
+    return is_distributed ? coordinator_worker(e, true, &request) : e->cfg.self;
 }

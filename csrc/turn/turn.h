@@ -56,6 +56,10 @@ uint32_t nd_engine_dismiss(nd_engine *e, uint32_t whom, uint64_t now_us);
  * groups/split.h). 0, -ENOENT, -EAGAIN (ring full). */
 int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                    uint32_t resp, uint64_t now_us);
+#define ND_FLUSH_BYTES 16384
+/* Encodes a transaction that empties a database, or all (16), and spares tables. argv points into the buffer. Returns
+ * the worker to call with it, for vShard 0, or UINT32_MAX if none has that vShard. */
+uint32_t nd_engine_encode_flush(nd_engine *e, uint32_t db, uint8_t buffer[ND_FLUSH_BYTES], nd_arg argv[4]);
 
 /* A command for Python. Valid until the reply is given; argv is owned by the engine. */
 typedef struct nd_python_cmd {

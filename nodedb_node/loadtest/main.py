@@ -171,9 +171,16 @@ def run_load_test(
 @click.option("--pipelines", type=click.IntRange(1, 64), default=4, show_default=True, help="Pipelines at each node.")
 @click.option("--seed", type=click.IntRange(1), help="Random seed, to repeat the same slots and kinds of commands.")
 @click.option("--keep", is_flag=True, help="Do not delete the keys afterwards.")
+@click.option("--all-commands", is_flag=True, help="Also check the other commands. Databases 14 and 15 must be unused.")
 @connection_options
 def check_cluster(
-    addresses: tuple[str, ...], seconds: float, pipelines: int, seed: int | None, keep: bool, **given: Any
+    addresses: tuple[str, ...],
+    seconds: float,
+    pipelines: int,
+    seed: int | None,
+    keep: bool,
+    all_commands: bool,
+    **given: Any,
 ) -> int:
     """Look for lost, doubled and reordered commands while nodes fail.
 
@@ -185,6 +192,7 @@ def check_cluster(
         seed=seed or 1 + secrets.randbelow(1_000_000),
         pipelines=pipelines,
         gap_s=CHECK_GAP_S,
+        all_commands=all_commands,
     )
     return ExitCode.OK.value if run_check(plan, seconds, keep) else 1
 

@@ -568,6 +568,12 @@ class Engine:
         del keep
         check(code, f"call {argv[0].decode()}")
 
+    def encode_flush(self, db: int) -> tuple[int, list[bytes]]:
+        """Returns the worker and the arguments for a `call` that flushes in one transaction."""
+        buffer, argv = ffi.new("uint8_t[]", lib.ND_FLUSH_BYTES), ffi.new("nd_arg[4]")
+        worker = lib.nd_engine_encode_flush(self.handle, db, buffer, argv)
+        return worker, [bytes(ffi.buffer(one.ptr, one.len)) for one in argv]
+
     def next_call_reply(self) -> tuple[int, bytes] | None:
         if not lib.nd_engine_next_call_result(self.handle, self._token, self._bytes, self._len):
             return None

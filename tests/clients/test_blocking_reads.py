@@ -65,6 +65,7 @@ EXAMPLES = {  # where the syntax does not tell enough; @ is the key
     "nd.dbsize": "",
     "nd.ttls": "",
     "nd.dbrows": "0",
+    "nd.flushcost": "0",
     "nd.randomkey": "0",
     "nd.scan": "0 COUNT 100",
     "nd.series": "0 2 TS.MGET FILTER room=hall",

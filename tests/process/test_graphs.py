@@ -13,8 +13,8 @@ import pytest
 import redis
 
 from tests.process.cluster import three_nodes
+from tests.process.edited_program import version
 from tests.process.node import Node, node, wait_for
-from tests.process.test_upgrade import version
 from tests.seeds import run_seed
 from tools.drilling.exact_clients import GRAPH_WRITE, EngineClient, RunningClients
 from tools.drilling.graphs import GRAPH, GraphClients

@@ -21,8 +21,8 @@ from nodedb_node.membership.swim.messages import MemberState, MemberUpdate, Mess
 from nodedb_node.routing.table import vshard_of_slot
 from nodedb_node.transport.credentials.files import CredentialFiles
 from tests.process.cluster import EQUAL
+from tests.process.edited_program import version
 from tests.process.node import BUSY_MACHINE, wait_for
-from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
 from tools.support.cluster import HOST, LocalCluster, down, run_verb
 from tools.support.ports import free_ports

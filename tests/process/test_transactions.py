@@ -248,13 +248,15 @@ def test_watched_keys_as_in_redis(any_node: Node, redis_port: int, resp: bytes) 
 
 EQUAL_WRITES = """SET k 1: SET k 1, SET k 1 XX, SET k 1 NX, SET k 1 KEEPTTL, GETSET k 1, INCRBY k 0, INCRBYFLOAT k 0
 SET k 1: SETRANGE k 0 1, SETRANGE k 0 "", MSET k 1, MSET k 1 {k}b 2, MSET k 1 far 2
-SET k 1: MSETNX k 1, SETBIT k 0 0
+SET k 1: MSETNX k 1, SETBIT k 0 0, APPEND k "", RENAME same k, RENAMENX same k, COPY same k, COPY same k REPLACE
+SET k 1: BITOP OR k same, BITOP OR far k
 SET k 1: PERSIST k, GETEX k, COPY {k}same k REPLACE, RENAME {k}same k, RENAME k k, BITOP OR k k, DEL {k}b
 SET k 1 EXAT 4100000000: EXPIREAT k 4100000000, EXPIREAT k 4100000000 NX, GETEX k EXAT 4100000000
 HSET k f 1: HSET k f 1, HMSET k f 1, HSETNX k f 1, HINCRBY k f 0, HINCRBYFLOAT k f 0, HDEL k g
-SADD k m: SADD k m, SREM k x, SUNIONSTORE k k, SMOVE k k m
-ZADD k 1 m: ZADD k 1 m, ZINCRBY k 0 m, ZREM k x, ZUNIONSTORE k 1 k
-RPUSH k e: LSET k 0 e, LREM k 0 x, SORT k ALPHA STORE k"""
+SADD k m: SADD k m, SREM k x, SUNIONSTORE k k, SMOVE k k m, SUNIONSTORE k k none
+ZADD k 1 m: ZADD k 1 m, ZINCRBY k 0 m, ZREM k x, ZUNIONSTORE k 1 k, ZUNIONSTORE k 2 k none
+RPUSH k e: LSET k 0 e, LREM k 0 x, SORT k ALPHA STORE k, LTRIM k 0 -1, RPOPLPUSH k k, LMOVE k k LEFT LEFT
+DEL k: LTRIM k 0 -1, RPOPLPUSH k k"""
 
 
 def test_writes_that_leave_a_watched_key_as_it_was_abort_as_in_redis(any_node: Node, redis_port: int) -> None:
@@ -264,7 +266,8 @@ def test_writes_that_leave_a_watched_key_as_it_was_abort_as_in_redis(any_node: N
         with RawConnection(port) as watcher, RawConnection(port) as writer:
             outcomes = []
             for sent in [write], [(b"MULTI",), write, (b"INCR", b"far"), (b"EXEC",)], [script]:
-                writer.pipeline([(b"DEL", b"k", b"{k}b"), (b"MSET", b"same", b"1", b"{k}same", b"1"), first])
+                writer.run(b"DEL", b"k", b"{k}b", b"far")
+                writer.pipeline([(b"MSET", b"same", b"1", b"{k}same", b"1"), first])
                 watcher.run(b"WATCH", b"k")
                 writer.pipeline(sent)
                 outcomes.append(watcher.pipeline([(b"MULTI",), (b"PING",), (b"EXEC",)])[-1] == b"*-1\r\n")
@@ -296,6 +299,15 @@ def test_a_listing_sees_the_writes_before_it_or_is_refused(two_workers: Node) ->
             with pytest.raises(redis.ResponseError, match="own writes"):
                 client.eval(f"redis.call('SET', KEYS[1], 1) return redis.call({listing})", 1, "job:3")
         assert client.eval("redis.call('SET', KEYS[1], 1) return redis.call('KEYS', 'job:*')", 1, "a") == [b"job:1"]
+
+
+def test_a_query_in_a_transaction_sees_exactly_the_writes_before_it(two_workers: Node) -> None:
+    add, query = ("TS.ADD", "sensor", 1, 1, "LABELS", "room", "hall"), ("TS.QUERYINDEX", "room=hall")
+    with two_workers.client() as client:
+        replies = client.pipeline().execute_command(*query).execute_command(*add).execute_command(*query).execute()
+        assert [[*replies[0]], [*replies[2]]] == [[], [b"sensor"]]
+        with pytest.raises(redis.ResponseError, match="between the writes"):
+            client.pipeline().execute_command(*add).execute_command(*query).delete("sensor").execute()
 
 
 def test_time_rises_across_scripts_and_commands(two_workers: Node) -> None:

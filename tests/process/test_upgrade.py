@@ -1,7 +1,6 @@
 """A cluster is upgraded node by node: what is new waits until all have it and operators say so; then none goes back."""
 
 # Proves: M41
-import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -14,23 +13,14 @@ from nodedb_node.membership import levels
 from nodedb_node.native.store import supports_large_pages
 from tests.old_data import unpack
 from tests.process.cluster import Mixed
+from tests.process.edited_program import version
 from tests.process.node import BUSY_MACHINE, PATIENT, Node, wait_for
-from tools.support.cluster import ROOT, Failed, down, run_verb
+from tools.support.cluster import Failed, down, run_verb
 from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 LEVEL = levels.OWN - 1  # of the older version
-
-
-def version(path: Path, file: str, old: str, new: str) -> Path:
-    """This program with something changed, at the path."""
-    for package in ("nodedb_node", "workers"):
-        shutil.copytree(ROOT / package, path / package, ignore=shutil.ignore_patterns("__pycache__"))
-    text = (path / file).read_text()
-    assert text.count(old) == 1, f"{file} has another form: what was to be changed in it?"
-    (path / file).write_text(text.replace(old, new))
-    return path
 
 
 def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open_till_then(tmp_path: Path) -> None:

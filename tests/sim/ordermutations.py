@@ -20,6 +20,11 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
             (SLOTS, "find_or_add_queue(e, c->pipeline, key_slot, to.seq)", "&(slot_queue){0}"),
         ),
     ),
+    "writes-overtake-other-slots": Mutation(
+        "a pipeline keeps its order only within a slot, although its client has not chosen that",
+        ("contention", "overload"),
+        (("csrc/clients/conn.c", "c->slot_order = e->cfg.slot_order;", "c->slot_order = true;"),),
+    ),
     "commands-pass-the-ordered-queue": Mutation(
         "a command does not wait behind an ordered one on its slot",
         ALL,

@@ -175,3 +175,27 @@ def test_a_node_whose_other_worker_is_silent_refuses_a_query_that_is_passed_on(s
     service.sidecar = Mock(ensure_started=AsyncMock(return_value=Mock(call=AsyncMock(return_value=b"rows"))))
     with pytest.raises(ReplyError, match="restarting") if silent_us or state != shm.READY else nullcontext():
         assert asyncio.run(service.answer(AnswerQuery(Mock(), SHARES[0]))) == b"rows"
+
+
+@pytest.mark.parametrize(("positions", "waits"), [(b"1111", 1), (b"1234", 3)])
+def test_a_loop_of_listings_leaves_time_to_transactions_if_there_are_any(monkeypatch, positions, waits) -> None:
+    clock, slept = [0.0], []
+    host = Mock(loop=Mock(time=lambda: clock[0]), engine=Mock(timeouts=derive_timeouts(4000)))
+    ask = AsyncMock(side_effect=[msgspec.msgpack.encode(bytes([at])) for at in positions for _ in range(2)])
+    reads = moments.Moments(host, Mock(ask=ask))
+
+    async def sleep(seconds):
+        slept.append(seconds)
+        clock[0] += seconds
+
+    async def snapshot():
+        clock[0] += 0.01
+
+    async def loop():
+        for _ in positions:
+            await reads.yield_to_transactions()
+            await reads.in_listing_pause(snapshot, SHARES)
+
+    monkeypatch.setattr(moments.asyncio, "sleep", sleep)
+    asyncio.run(loop())
+    assert slept == pytest.approx([0.01 * moments.WRITERS_SHARE] * waits)

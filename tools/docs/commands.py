@@ -72,13 +72,16 @@ def document() -> str:
         "# Commands\n\nGenerated from workers/commands/ by `python -m tools.docs`.\n`COMMAND DOCS name` gives a "
         "command's arguments, and `COMMAND INFO name` its keys and flags, such as `write`.\nMost commands with "
         "subcommands also have `HELP`. See also the [differences from Redis](differences.md).\n"
+        "The column Order names a command's [guarantee](concepts.md#guarantees).\n"
     ]
     public = [row for row in ROWS if _is_listed(row)]
     for family, title in FAMILIES.items():
         lines = [
-            f"| {row.name.replace('|', ' ').upper()} | {row.summary} |\n" for row in public if row.family == family
+            f"| {row.name.replace('|', ' ').upper()} | {row.summary} | {row.order} |\n"
+            for row in public
+            if row.family == family
         ]
-        head = "| Command | Summary |\n|---|---|\n"
+        head = "| Command | Summary | Order |\n|---|---|---|\n"
         parts.append(f"\n## {title}\n\n{head}{''.join(lines)}")
     return "".join([*parts, _unsupported_section()])
 

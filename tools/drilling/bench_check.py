@@ -11,9 +11,15 @@ from nodedb_node.loadtest.server import Door
 
 
 class BenchCheck(CheckingClients):
-    def __init__(self, ports: Sequence[int], seed: int, pipelines: int = 1, gap_s: float = 0.1) -> None:
+    def __init__(
+        self, ports: Sequence[int], seed: int, pipelines: int = 1, gap_s: float = 0.1, all_commands: bool = False
+    ) -> None:
         doors = [Door(host="127.0.0.1", port=port) for port in ports]
-        super().__init__(CheckPlan(doors=doors, prefix="check:", seed=seed, pipelines=pipelines, gap_s=gap_s))
+        super().__init__(
+            CheckPlan(
+                doors=doors, prefix="check:", seed=seed, pipelines=pipelines, gap_s=gap_s, all_commands=all_commands
+            )
+        )
 
     @property
     def strange(self) -> list[str]:

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from workers.commands.order import KEYS
 from workers.commands.row import KeySpec, make_row
 
 row = partial(make_row, family="geo", level=2)
@@ -15,26 +16,27 @@ def store_key_specs(first: int) -> tuple[KeySpec, ...]:
 
 # fmt: off
 ROWS = (
-    row("geoadd", 230, -5, "write denyoom", "3.2.0", "Adds members with longitude and latitude.", function="geoadd",
-        keys="RW update"),
-    row("geopos", 231, -2, "readonly", "3.2.0", "Returns the longitude and latitude of members.", function="geopos",
+    row("geoadd", 230, KEYS, -5, "write denyoom", "3.2.0", "Adds members with longitude and latitude.",
+        function="geoadd", keys="RW update"),
+    row("geopos", 231, KEYS, -2, "readonly", "3.2.0", "Returns the longitude and latitude of members.",
+        function="geopos", keys=READ),
+    row("geodist", 232, KEYS, -4, "readonly", "3.2.0", "Returns the distance between two members.", function="geodist",
         keys=READ),
-    row("geodist", 232, -4, "readonly", "3.2.0", "Returns the distance between two members.", function="geodist",
+    row("geohash", 233, KEYS, -2, "readonly", "3.2.0", "Returns the geohash of members.", function="geohash",
         keys=READ),
-    row("geohash", 233, -2, "readonly", "3.2.0", "Returns the geohash of members.", function="geohash", keys=READ),
-    row("geosearch", 234, -7, "readonly", "6.2.0", "Returns the members in a circle or a box.", function="geosearch",
-        keys=READ),
-    row("geosearchstore", 235, -8, "write denyoom", "6.2.0", "Stores the members in a circle or a box.",
+    row("geosearch", 234, KEYS, -7, "readonly", "6.2.0", "Returns the members in a circle or a box.",
+        function="geosearch", keys=READ),
+    row("geosearchstore", 235, KEYS, -8, "write denyoom", "6.2.0", "Stores the members in a circle or a box.",
         function="geosearchstore", specs=(KeySpec(1, 1, 1, "OW update"), KeySpec(2, 2, 1, READ))),
-    row("georadius", 236, -6, "write denyoom movablekeys", "3.2.0",
+    row("georadius", 236, KEYS, -6, "write denyoom movablekeys", "3.2.0",
         "Finds or stores the members near a point (old form of GEOSEARCH).", function="georadius",
         specs=store_key_specs(6)),
-    row("georadius_ro", 237, -6, "readonly", "3.2.10", "Finds the members near a point (old form of GEOSEARCH).",
+    row("georadius_ro", 237, KEYS, -6, "readonly", "3.2.10", "Finds the members near a point (old form of GEOSEARCH).",
         function="georadius_ro", keys=READ),
-    row("georadiusbymember", 238, -5, "write denyoom movablekeys", "3.2.0",
+    row("georadiusbymember", 238, KEYS, -5, "write denyoom movablekeys", "3.2.0",
         "Finds or stores the members near a member (old form of GEOSEARCH).",
         function="georadiusbymember", specs=store_key_specs(5)),
-    row("georadiusbymember_ro", 239, -5, "readonly", "3.2.10",
+    row("georadiusbymember_ro", 239, KEYS, -5, "readonly", "3.2.10",
         "Finds the members near a member (old form of GEOSEARCH).", function="georadiusbymember_ro", keys=READ),
 )
 # fmt: on

@@ -145,6 +145,9 @@ class HandlerContext(Login, Protocol):
     async def transact(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
         """Like `call`, for a client's transaction. The reply uses the client's protocol version."""
 
+    def encode_flush(self, db: int) -> tuple[int, list[bytes]]:
+        """As `Engine.encode_flush`."""
+
     async def run_nested(self, name: str, argv: list[bytes], db: int) -> bytes:
         """Runs a nested command of this connection in database `db`, and returns its reply."""
 

@@ -309,6 +309,9 @@ class CommandContext:
     async def transact(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
         return await self._sessions.call(worker, vshard, argv, self.resp)
 
+    def encode_flush(self, db: int) -> tuple[int, list[bytes]]:
+        return self._sessions.host.engine.encode_flush(db)
+
     async def run_nested(self, name: str, argv: list[bytes], db: int) -> bytes:
         return await self._sessions.run_nested(self._command._replace(name=name, argv=argv), db)
 

@@ -74,8 +74,9 @@ class KeySnapshots:
 
         async def attempt() -> int:
             shares = await self._peers.recent_shares()
-            return await self.moments.in_pause(partial(count_in, shares), shares)
+            return await self.moments.in_listing_pause(partial(count_in, shares), shares)
 
+        await self.moments.yield_to_transactions()
         return await self.moments.patiently(attempt)
 
     @asynccontextmanager
@@ -89,6 +90,7 @@ class KeySnapshots:
         """Surrounds a scan, and passes to `correct` the entries (nodedb_node/native/key_journal.py) of the keys that
         change. A key's last entry counts. The scan calls the yielded function after each step, and covers `groups` or
         else all. Raises ReplyError."""
+        await self.moments.yield_to_transactions()
         loop, token = self._host.loop, int.from_bytes(os.urandom(7))
         if groups is None:
             shares = await self._peers.recent_shares()
@@ -119,7 +121,7 @@ class KeySnapshots:
             await gather_or_raise(self._peers.ask(s.worker, OpenKeyJournal(token, db, pattern, s)) for s in shares)
             yield keep_up
             await keep_up(BRIEF_S)
-            await self.moments.in_pause(empty_journals, shares if groups is None else None)
+            await self.moments.in_listing_pause(empty_journals, shares if groups is None else None)
         finally:
             for share in shares:
                 self._tasks.start(self._close_journal(token, share))

@@ -33,6 +33,8 @@ BUSY = "TRYAGAIN distributed transactions did not pause for the query's snapshot
 RESUMED = "TRYAGAIN distributed transactions resumed before the query had its snapshot: try again in a moment"
 RETRIED = ("TRYAGAIN", "CLUSTERDOWN")  # not all of NOT_APPLIED: OVERLOAD and DEADLINE are not waited out
 BRIEF_S = 0.005  # a read that takes so little delays transactions no more than the wait for a pause does
+WRITERS_SHARE = 4  # after the pause of a listing, transactions get so many times its length
+WRITERS_S_MAX = 0.25
 T = TypeVar("T")
 
 
@@ -51,6 +53,7 @@ class PauseLength:
 
     def __init__(self) -> None:
         self._needed_ms = 0
+        self.position = b""  # of the sequencer in the latest pause
 
     def choose_ms(self, deadline_ms: int) -> int:
         return min(max(min(PAUSE_MS, deadline_ms // 4), 2 * self._needed_ms), deadline_ms // 2)
@@ -87,6 +90,7 @@ async def run_between_transactions(
         raise
     after = await position(0)
     length.record_snapshot(now() - began_s)
+    length.position = after
     if after != before:
         raise Refused(RESUMED)
     return found
@@ -138,6 +142,7 @@ class Moments:
     def __init__(self, host: OwningWorker, leaders: Leaders) -> None:
         self._host, self._leaders, self._length = host, leaders, PauseLength()
         self._history = ReadHistory(self._position)
+        self._listings_wait_until_s = 0.0
 
     async def answer(self, request: PauseTransactions) -> bytes:
         return await handle_sequencer_pause(self.sequencer, request, self._host.engine.timeouts.command_ms)
@@ -150,6 +155,21 @@ class Moments:
         shares = shares or self._leaders.group_vshards_by_leader([0])
         deadline_ms = self._host.engine.timeouts.command_ms
         return await run_between_transactions(self._leaders.ask, shares, deadline_ms, self._length, snapshot)
+
+    async def yield_to_transactions(self) -> None:
+        """Precedes `in_listing_pause`, so that a loop over DBSIZE or KEYS leaves most of the time to transactions."""
+        if (wait_s := self._listings_wait_until_s - self._host.loop.time()) > 0:
+            await asyncio.sleep(wait_s)
+
+    async def in_listing_pause(self, snapshot: Callable[[], Awaitable[T]], shares: list[Share] | None) -> T:
+        """Like `in_pause`. The next listing waits only if transactions have run since the previous pause."""
+        now, before = self._host.loop.time, self._length.position
+        began_s = now()
+        found = await self.in_pause(snapshot, shares)
+        if self._length.position != before:
+            until_s = max(self._listings_wait_until_s, now()) + WRITERS_SHARE * (now() - began_s)
+            self._listings_wait_until_s = min(until_s, now() + WRITERS_S_MAX)
+        return found
 
     async def read(self, query: Callable[[], Awaitable[T]], history: ReadHistory | None = None) -> T:
         """Returns the result of a run of `query` that saw no transaction in part. Transactions wait for that run only

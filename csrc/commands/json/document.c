@@ -95,8 +95,10 @@ static void store_document(document *d, const uint8_t *value)
         cmd_refuse(c, ERR_LARGE_DOCUMENT);
         return;
     }
-    if (d->p && size == json_size(d->p) && memcmp(d->p, value, size) == 0)
+    if (d->p && size == json_size(d->p) && memcmp(d->p, value, size) == 0) {
+        cmd_note_empty_write(c);
         return;
+    }
     int rc = nd_store_put(c->store, c->vshard, d->key, ND_TYPE_JSON, value, size, d->expire_ms);
     if (rc < 0)
         cmd_record_store_error(c, rc);

@@ -376,7 +376,7 @@ static void probe_flush(const probe *p, uint32_t vshard, const nd_arg *database)
     nd_store *s = p->e->store;
     uint64_t db, expiring;
     if (p->progress->rounds || !may_read_from_disk(p, vshard) || !nd_parse_u64(database->ptr, database->len, &db) ||
-        db >= ND_DATABASES)
+        (db %= ND_FLUSH_SPARES_TABLES) >= ND_DATABASES)
         return;
     const uint64_t own = nd_store_db_key_count(s, vshard, (uint32_t)db, &expiring),
                    all = nd_store_count(s, vshard) + nd_store_saved_reply_count(s, vshard);

@@ -189,6 +189,15 @@ static void write_keys(nd_engine *e, const bytes *writes, nd_reply *replies)
     }
 }
 
+/* Has the keys that a command only overwrites written back even with an equal value, which WATCH must notice. */
+static void forget_overwritten_values(const command *c, borrowed_keys *keys)
+{
+    for (uint32_t n = 0, k; n < 2 && (k = nd_cmdrow_nth_key_index(c->row, c->argv, c->argc, n)) != 0; n++)
+        for (uint32_t i = 0; i < keys->n && c->row->key_access[n] == ND_ACL_WRITE; i++)
+            if (keys->v[i].value.len && nd_bytes_equal(&keys->v[i].name, &c->argv[k]))
+                keys->v[i].value = (nd_arg){0};
+}
+
 /* Runs a write on copies of its keys in the scratch store, and then writes the changed keys to the real rows. If a key
  * cannot be loaded or encoded for writing back, the script is aborted. Returns as multikey_run_across_vshards does. */
 static nd_arg run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
@@ -210,6 +219,7 @@ static nd_arg run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg 
     const nd_arg result = {reply->buf, (uint32_t)reply->len};
     if (changed && rewritten)
         replay_encode_deterministic_writes(e, &c, &result, &writes);
+    forget_overwritten_values(&c, &keys);
     for (uint32_t i = 0; i < keys.n && changed && !rewritten && !problem; i++)
         if (keys.v[i].written)
             problem = workspace_write_back(e, w, &keys.v[i], &writes, error);

@@ -4,6 +4,7 @@ import itertools
 import random
 import threading
 import time
+import uuid
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
@@ -17,6 +18,8 @@ from nodedb_node.loadtest.check.jobs import JobQueue
 from nodedb_node.loadtest.check.outcomes import Exchange, Fault, UnexpectedError, Violation, Words, has_failed
 from nodedb_node.loadtest.check.pipelines import Pipeline, counter_key, draw_mix
 from nodedb_node.loadtest.check.session import Session
+from nodedb_node.loadtest.check.switches import Switch, scenes
+from nodedb_node.loadtest.check.tours import Tours
 from nodedb_node.loadtest.check.transfers import Transfers
 from nodedb_node.loadtest.crew import LoadError
 from nodedb_node.loadtest.server import Door
@@ -29,6 +32,7 @@ PAUSE_SHARE = 0.5  # other bursts follow a reply at once, while the next command
 RETRY_S = 0.1
 EXAMPLES_MAX = 3  # for each kind of fault
 DELETED_AT_ONCE = 100
+CLIENTS_OF_A_SWITCH = 2  # at each node, so that one reads while the other writes
 
 
 class Workload(Protocol):
@@ -47,10 +51,12 @@ class CheckPlan(Struct, frozen=True, kw_only=True):
     seed: int
     pipelines: int  # at each node
     gap_s: float  # the longest wait of a client between two sends
+    all_commands: bool = False  # adds the tours and the switches
 
 
 class CheckingClients:
-    """At each node: the pipelines, one client that transfers, and one that pushes and consumes jobs."""
+    """At each node: the pipelines, one client that transfers, and one that pushes and consumes jobs. With
+    `all_commands`, also those of the tours and the switches."""
 
     def __init__(self, plan: CheckPlan) -> None:
         self.plan = plan
@@ -63,15 +69,22 @@ class CheckingClients:
         self._lock = threading.Lock()  # for the workloads and the violations
         self._threads: list[threading.Thread] = []
         self._workloads: list[Workload] = [self.transfers, JobQueue(plan.prefix)]
+        self._tours = Tours(plan.prefix, _new_token)
+        self._switches: list[Switch] = []  # those that have begun to write
         self._anchors = [f"{plan.prefix}{{{plan.seed}.{number}}}" for number in range(SLOTS_USED)]
         self._counters = Counter[str]()
         self._connection_numbers = itertools.count()
         self._keys = {*map(counter_key, self._anchors), *(key for workload in self._workloads for key in workload.keys)}
 
     def start(self) -> None:
+        """Raises LoadError."""
+        if self.plan.all_commands:
+            self._record_expected_replies()
+        workloads = [*self._workloads, *self._switches * CLIENTS_OF_A_SWITCH]
+        tours = [self._run_tour] if self.plan.all_commands else []
         for node, door in enumerate(self.plan.doors):
-            exchanges = [partial(self._run_exchange, workload, node) for workload in self._workloads]
-            for work in [*exchanges, *[self._run_pipeline] * self.plan.pipelines]:
+            exchanges = [partial(self._run_exchange, workload, node) for workload in workloads]
+            for work in [*exchanges, *[self._run_pipeline] * self.plan.pipelines, *tours]:
                 session = Session(door)
                 rng = random.Random(f"{self.plan.seed}.{len(self.sessions)}")
                 thread = threading.Thread(target=self._run_client, args=(work, session, rng), daemon=True)
@@ -89,15 +102,41 @@ class CheckingClients:
         """Call it after `stop`. Raises LoadError if the check is incomplete."""
         if self.failure is not None:
             raise self.failure
-        for workload in self._workloads:
+        for workload in (*self._workloads, *self._switches):
             for violation in workload.check_final_state(self._call_any_node(workload.final_read())):
                 self._record(violation, "at the end")
 
     def delete_keys(self) -> None:
         """Raises LoadError."""
+        for switch in self._switches:
+            self._call_any_node(switch.clean_up())
         keys = sorted(self._keys)
         for start in range(0, len(keys), DELETED_AT_ONCE):
             self._call_any_node([("DEL", *keys[start : start + DELETED_AT_ONCE])])
+
+    def _record_expected_replies(self) -> None:
+        """Runs the switches and the tours one command at a time. No node may fail meanwhile."""
+        door = self.plan.doors[0]
+        with closing(Session(door)) as session:
+
+            def call(commands: list[Words]) -> Any:
+                if has_failed(reply := session.call(commands)):
+                    raise UnexpectedError(f"{reply} before the check has begun")
+                return reply
+
+            try:
+                session.connect()
+                for scene in scenes(self.plan.prefix):
+                    if scene.database and call([("SELECT", scene.database), ("DBSIZE",)]):
+                        raise LoadError(f"database {scene.database} must be empty for a check of all commands")
+                    self._switches.append(switch := Switch(scene))
+                    self._drive(switch.prepare(), call)
+                call([("SELECT", 0)])
+                for visit in self._tours.first_visits():
+                    self._keys.update(visit.keys.values())
+                    self._tours.record(visit, [call([words]) for words in visit.commands()])
+            except UnexpectedError as error:
+                raise _cannot_check(door, error) from error
 
     def _run_client(self, work: Callable[[Session, random.Random], None], session: Session, rng: random.Random) -> None:
         with closing(session):
@@ -118,13 +157,24 @@ class CheckingClients:
         return self.stopping.wait(rng.uniform(0, self.plan.gap_s))
 
     def _run_exchange(self, workload: Workload, client: int, session: Session, rng: random.Random) -> None:
-        exchange = workload.next_exchange(client, rng)
+        self._drive(workload.next_exchange(client, rng), session.call)
+
+    def _drive(self, exchange: Exchange, call: Callable[[list[Words]], Any]) -> None:
         reply = None
         with suppress(StopIteration):
             while True:
                 with self._lock:
                     commands = exchange.send(reply)
-                reply = session.call(commands)
+                reply = call(commands)
+
+    def _run_tour(self, session: Session, rng: random.Random) -> None:
+        visit = self._tours.draw(rng)
+        keys = visit.keys.values()
+        replies = session.pipeline([*visit.commands(), ("DEL", *keys)])
+        if any(map(has_failed, replies)):
+            self._keys.update(keys)
+            session.close()  # it may be inside MULTI
+        self._tours.check(visit, replies[:-1])
 
     def _run_pipeline(self, session: Session, rng: random.Random) -> None:
         """Uses up one connection, with new private keys. Those of one round share a mix, so they compete."""
@@ -169,6 +219,11 @@ class CheckingClients:
                         raise _cannot_check(door, error) from error
             time.sleep(RETRY_S)
         raise LoadError(f"no node has served the keys for {PATIENCE_S:.0f} s")
+
+
+def _new_token() -> str:
+    """Returns a version 7 UUID."""
+    return str(uuid.UUID(f"{time.time_ns() // 1_000_000:012x}7{uuid.uuid4().hex[13:]}"))
 
 
 def _check_replies(session: Session, pipeline: Pipeline, unanswered_max: int) -> None:

@@ -21,8 +21,9 @@ def run_check(plan: CheckPlan, seconds: float, keep: bool) -> bool:
         door.open().close()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     clients = CheckingClients(plan)
-    examples_shown = _run_clients(clients, seconds)
+    examples_shown = 0
     try:
+        examples_shown = _run_clients(clients, seconds)
         _require_writes(clients)
         clients.check_final_state()
     except LoadError as error:

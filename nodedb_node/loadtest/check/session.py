@@ -49,6 +49,11 @@ class Session:
             self.receive(ends_operation=False)
         return self.receive(ends_operation=True)
 
+    def pipeline(self, commands: list[Words]) -> list[Any]:
+        """Returns all replies, including unexpected errors."""
+        self.send(commands)
+        return [self.receive(ends_operation=True, accepts_errors=True) for _ in commands]
+
     def send(self, commands: list[Words]) -> None:
         if self._link is not None:
             try:
@@ -56,7 +61,7 @@ class Session:
             except OSError:
                 self._drop_connection()
 
-    def receive(self, ends_operation: bool) -> Any:
+    def receive(self, ends_operation: bool, accepts_errors: bool = False) -> Any:
         """Returns the next reply. Raises UnexpectedError."""
         if self._link is None:
             return NO_REPLY
@@ -65,7 +70,8 @@ class Session:
         except OSError:
             self._drop_connection()
             return NO_REPLY
-        reject_unexpected_error(reply)
+        if not accepts_errors:
+            reject_unexpected_error(reply)
         if has_failed(reply):
             self.errors[reply.kind if isinstance(reply, ErrorReply) else "UNKNOWN"] += 1
         elif ends_operation:

@@ -24,6 +24,7 @@ HAS_TRAILER: Final = 2  # a flag of an entry: csrc/groups/log/trailer.h
 IN_SLICE: Final = 1 << 31
 PAGE: Final = 64  # the row type of pages (csrc/store/store.h)
 DATABASES: Final = 16  # number of databases; as an argument of nd.empty it means all of them
+SPARES_TABLES: Final = 32  # may be added to that argument
 MASK: Final = (1 << 64) - 1
 # The shared documents that are mirrored, each with its empty value. The others describe the cluster itself.
 DATA_DOCUMENTS: Final = {documents.FUNCTIONS: b"\x91\x90", documents.SCHEMAS: b"\x80"}
@@ -163,5 +164,5 @@ def client_command_name(record: bytes) -> str:
     if number in (InternalCommandId.FLUSHDB, InternalCommandId.DROPDB):
         return "FLUSHDB"
     if number == InternalCommandId.EMPTY:
-        return "FLUSHALL" if int(argv[2]) >= DATABASES else "FLUSHDB"
+        return "FLUSHALL" if int(argv[2]) % SPARES_TABLES >= DATABASES else "FLUSHDB"
     return argv[0].decode("latin-1").upper()

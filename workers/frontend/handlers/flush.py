@@ -1,7 +1,8 @@
 """FLUSHALL and FLUSHDB, which leave the keys of owned SQL tables alone.
 
-Each group first drops the vShards in which it need not spare anything, which takes no time. In the others, the leader
-lists the keys in steps, and only their names go through the log. Does I/O.
+A flush is one transaction on all vShards, unless that would scan many rows or is refused. Then each group first drops
+the vShards in which it need not spare anything, which takes no time. In the others, the leader lists the keys in steps,
+and only their names go through the log. Does I/O.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,13 +16,15 @@ from workers.engines.registry import EngineCatalog
 from workers.engines.sql.schema.table import ENTRIES_PREFIX, ROWS_PREFIX
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
-from workers.frontend.handlers.keyspace import call_each_group, call_leader
+from workers.frontend.handlers.keyspace import DATABASES, call_each_group, call_leader
 from workers.frontend.snapshots import gather_or_raise
-from workers.sidecar.moments import RESUMED
+from workers.sidecar.moments import RESUMED, RETRIED
 
 FLUSHED_TOGETHER = 16  # vShards in which keys are deleted at the same time
+SCANNED_ROWS_MAX = 50_000  # by a transaction, during which the workers serve nobody
 ATTEMPTS = 3
 OVERTAKEN = "UNKNOWN transactions wrote during the flush, and some of their keys may remain: flush again"
+HALTED = " is halted here"
 ALL_DATABASES = b"*"
 TABLE_PREFIXES = tuple(prefix.partition("{")[0].encode() for prefix in (ROWS_PREFIX, ENTRIES_PREFIX))
 UNFINISHED_UPGRADE = "ERR this flush would also empty the SQL tables: run nodedb-node upgrade finish first"
@@ -35,7 +38,8 @@ async def flushall(ctx: HandlerContext, argv: list[bytes]) -> bytes:
         if _spares_tables(ctx):
             await _delete_remaining_keys(ctx, groups, ALL_DATABASES)
 
-    await _between_transactions(ctx, flush)
+    if not await _flush_atomically(ctx, groups, ALL_DATABASES):
+        await _between_transactions(ctx, flush)
     await _drop_search_indexes(ctx)
     return resp.OK
 
@@ -48,10 +52,33 @@ async def flushdb(ctx: HandlerContext, argv: list[bytes]) -> bytes:
         await call_each_group(ctx, groups, [b"nd.flushdb", database])
         await _delete_remaining_keys(ctx, groups, database)
 
-    await _between_transactions(ctx, flush)
+    if not await _flush_atomically(ctx, groups, database):
+        await _between_transactions(ctx, flush)
     if ctx.db == 0:
         await _drop_search_indexes(ctx)
     return resp.OK
+
+
+async def _flush_atomically(ctx: HandlerContext, groups: Sequence[range], database: bytes) -> bool:
+    """Returns False, without any effect, if the flush must go in steps. Raises ReplyError."""
+    if not (ctx.shared_port and _spares_tables(ctx)):
+        return False
+
+    async def attempt() -> bool:
+        costs = cast(list[int], await call_each_group(ctx, groups, [b"nd.flushcost", database]))
+        worker, request = ctx.encode_flush(DATABASES if database == ALL_DATABASES else int(database))
+        if min(costs) < 0 or sum(costs) > SCANNED_ROWS_MAX or worker >= ctx.workers:
+            return False
+        reply = resp.decode(await ctx.call(worker, 0, request))
+        outcome = reply[0] if isinstance(reply, list) else reply
+        if not isinstance(outcome, resp.Error):
+            return True
+        is_outage = outcome.text.startswith(("UNKNOWN", "DEADLINE", *RETRIED)) and HALTED not in outcome.text
+        if is_outage or outcome is not reply:
+            raise resp.ReplyError(outcome.text)
+        return False  # steps need neither disk space nor all groups
+
+    return await ctx.snapshots.moments.patiently(attempt)
 
 
 async def _between_transactions(ctx: HandlerContext, flush: Callable[[], Awaitable[None]]) -> None:

@@ -121,6 +121,14 @@ async def dbsize(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 
 async def randomkey(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """Any key that a group finds did exist. To find none, all groups must be read at one moment."""
+    nil = resp.encode(None, ctx.resp)
+    if (reply := await _draw_key(ctx)) != nil:
+        return reply
+    return await read_between_transactions(ctx, partial(_draw_key, ctx))
+
+
+async def _draw_key(ctx: HandlerContext) -> bytes:
     drawn = [
         row
         for row in await call_each_group(ctx, ctx.covered_groups(), [b"nd.randomkey", b"%d" % ctx.db])

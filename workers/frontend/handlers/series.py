@@ -23,7 +23,7 @@ from workers.frontend.handlers.sort import stored_key_name
 
 TOO_LARGE = "ERR these samples exceed output_bytes_max: ask for fewer at a time"
 COUNT_MAX = (1 << 64) - 1
-ASKED_FIRST = 4  # groups queried in the first round
+ASKED_FIRST = 8  # groups in the first round: all of a small node, so that no write comes between them
 SMALL_BYTES = 4096  # replies up to this size are processed without yielding to the event loop
 BATCH = 1000  # series that Python handles between two turns
 THREAD_BYTES = 1 << 20  # a group with more sample bytes than this is reduced in a thread

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from workers import resp
 from workers.commands import table
+from workers.commands.row import Trait
 from workers.frontend.context import HandlerContext
 
 DB_MASK, BEHIND = 15, 16  # csrc/turn/multi_python.h
@@ -18,12 +19,12 @@ PLACE, ASKED, COUNT = struct.Struct("=II"), struct.Struct("=IIII"), struct.Struc
 # The read-only subcommands of each container command.
 TELLERS = {
     "client": ("getname", "id", "info", "list"),
-    "cluster": ("countkeysinslot", "getkeysinslot", "info", "nodes"),
+    "cluster": ("info", "nodes"),
     "config": ("get",),
     "latency": ("history", "latest"),
     "script": ("exists",),
     "slowlog": ("get", "len"),
-} | dict.fromkeys(("dbsize", "info", "keys", "randomkey", "role", "scan", "time"), ("",))
+} | dict.fromkeys(("info", "role", "time"), ("",))
 
 
 class QueuedCommand(NamedTuple):
@@ -41,9 +42,11 @@ def decode_commands(argv: list[bytes]) -> list[QueuedCommand]:
     changed = set[str]()  # containers of commands that change something
     while at < len(argv):
         number, how, place, count = ASKED.unpack(argv[at])
-        name = table.BY_ID[number].name
+        row = table.BY_ID[number]
+        name = row.name
         container, _, subcommand = name.partition("|")
-        tells = subcommand in TELLERS.get(container, ())
+        tells = subcommand in TELLERS.get(container, ()) or Trait.READS_ALL_GROUPS in row.traits
+        container = container.partition(".")[0]  # FT.CREATE affects FT.SEARCH
         changed |= set() if tells else {container}
         first = tells and not how & BEHIND and container not in changed
         found.append(QueuedCommand(name, how & DB_MASK, first, place, argv[at + 1 : at + 1 + count]))
