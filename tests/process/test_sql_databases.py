@@ -1,6 +1,7 @@
-"""Databases at a running node: each has its own tables, keys, locks and catalog."""
+"""Databases and schemas at a running node: each has its own tables, keys, locks and catalog."""
 
 import asyncio
+import subprocess
 
 import asyncpg
 import psycopg
@@ -8,6 +9,7 @@ import pytest
 import redis
 
 from tests.process.node import Node
+from tests.process.postgresql import postgresql, programs
 from tests.process.test_postgresql import again, connected
 from tests.process.test_sql_owned import rows, state, states
 
@@ -61,6 +63,14 @@ def connect(node, database, **options):
     return psycopg.connect(
         host="127.0.0.1", port=node.settings["sql.port"], dbname=database, autocommit=True, **options
     )
+
+
+def copy_by_dump(source, target):
+    dump = subprocess.run([programs() / "pg_dump", "--no-owner", source], capture_output=True, text=True)
+    assert dump.returncode == 0, dump.stderr
+    psql = [programs() / "psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", target]
+    done = subprocess.run(psql, input=dump.stdout, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr + dump.stdout
 
 
 def test_tables_of_the_same_name_are_apart(main, shop, keys):
@@ -200,3 +210,80 @@ def test_a_database_survives_a_crash(node):
         assert again(lambda: rows(client, "SELECT name FROM people")) == [("bob",)]
         assert rows(other, "SHOW TABLES") == []
         other.execute("DROP DATABASE shop WITH (FORCE)")
+
+
+def test_a_prepared_statement_and_copy_follow_the_search_path(node, shop, keys):
+    for name in "red", "blue":
+        shop.execute(f"CREATE SCHEMA {name}; SET search_path = {name}, public")
+        fill(shop, name)
+        with shop.cursor().copy("COPY people (name) FROM STDIN") as copy:
+            copy.write_row([f"{name} too"])
+    for name in "red", "blue", "red":
+        shop.execute(f"SET search_path = {name}")
+        assert shop.execute("SELECT name FROM people WHERE id = %s", [2], prepare=True).fetchall() == [(f"{name} too",)]
+    with shop.cursor().copy("COPY blue.people TO STDOUT") as copy:
+        assert sorted(copy.rows()) == [("1", "blue"), ("2", "blue too")]
+    assert ("evaluator", "compiled") in rows(shop, "EXPLAIN SELECT people.name FROM people WHERE people.id = 1")
+    assert keys.hget("sql:table:shop/red.people:1", "name") == "red"
+    with pytest.raises(psycopg.errors.UniqueViolation) as refused:
+        shop.execute("INSERT INTO people (name) VALUES ('red')")
+    found = refused.value.diag
+    assert (found.schema_name, found.table_name, found.constraint_name) == ("red", "people", "people_name_key")
+
+    async def with_inferred_types():
+        port, settings = node.settings["sql.port"], {"search_path": "blue"}
+        client = await asyncpg.connect(
+            host="127.0.0.1", port=port, user="default", database="shop", server_settings=settings
+        )
+        assert await client.fetchval("UPDATE orders SET person = $1 WHERE id = $2 RETURNING person", 2, 1) == 2
+        await client.close()
+
+    asyncio.run(with_inferred_types())
+
+
+def test_names_that_cannot_be_resolved_are_refused(shop):
+    shop.execute("CREATE SCHEMA red")
+    fill(shop, "plain")
+    shop.execute("SET search_path = red, public")
+    fill(shop, "red")
+    states(
+        shop,
+        {
+            "FROM people": "0A000",
+            "SELECT nextval(name) FROM people": "0A000",
+            "SELECT 1 FROM red.people WHERE EXISTS (SELECT FROM public.people WHERE red.people.id = 2)": "0A000",
+            f"CREATE TABLE {'n' * 60} (a int)": "42622",
+            "ALTER TABLE people SET SCHEMA public": "0A000",
+            "ALTER SCHEMA red RENAME TO blue": "0A000",
+            "DROP SCHEMA public CASCADE": "0A000",
+        },
+    )
+
+
+def test_a_pattern_of_keys_gives_the_rights_to_a_schema(node, main, keys):
+    fill(main, "plain")
+    keys.execute_command("ACL", "SETUSER", "tenant", "on", "nopass", "+@all", "~sql:table:tenant.*")
+    with connect(node, "nodedb", user="tenant") as client:
+        client.execute("CREATE SCHEMA tenant")  # "$user" leads there
+        fill(client, "own")
+        assert rows(client, "SELECT name FROM people") == [("own",)]
+        states(client, {"SELECT * FROM public.people": "42501", "CREATE SCHEMA other": "42501"})
+        assert keys.execute_command("SQL", "SELECT name FROM tenant.people") == [["name"], ["own"]]
+        client.execute("DROP SCHEMA tenant CASCADE")
+
+
+def test_a_dump_of_schemas_loads_into_postgresql_and_back(node, main, shop):
+    shop.execute('CREATE SCHEMA "Red"; SET search_path = "Red"')
+    fill(shop, "red")
+    shop.execute(
+        "ALTER TABLE orders ADD CHECK (size >= 'small'::size); CREATE INDEX ON orders (size); RESET search_path"
+    )
+    fill(shop, "plain")
+    shop.execute('ALTER TABLE orders ADD other int REFERENCES "Red".people')
+    own = f"host=127.0.0.1 port={node.settings['sql.port']} user=default dbname=shop"
+    with postgresql() as real:
+        copy_by_dump(own, real)
+        shop.execute('DROP SCHEMA "Red" CASCADE; DROP TABLE orders, people; DROP TYPE size')
+        copy_by_dump(real, own)
+    assert rows(shop, "INSERT INTO \"Red\".people (name) VALUES ('next') RETURNING id") == [(2,)]
+    assert rows(shop, 'SELECT name, size FROM "Red".orders JOIN people ON people.id = person') == [("plain", "large")]

@@ -258,3 +258,21 @@ def test_a_listing_names_the_node_that_it_lacks(cluster, connect):
     cluster.signal(3, signal.SIGTERM)
     assert (pid(session),) in rows(session, "SELECT pid FROM pg_stat_activity")
     assert "node 3 does not answer" in notices[0]
+
+
+def test_every_node_knows_a_new_name_once_it_is_acknowledged(cluster):
+    with psycopg.connect(url(cluster, 1), autocommit=True) as first:
+        first.execute("CREATE DATABASE tenants")
+        addresses = [url(cluster, node).replace("nodedb", "tenants") for node in (2, 3)]
+        with psycopg.connect(addresses[0], autocommit=True) as writer, psycopg.connect(addresses[1]) as reader:
+            reader.autocommit = True
+            writer.execute("CREATE TABLE names (name text PRIMARY KEY)")
+            for number in range(3):
+                reader.execute(f"SET search_path = s{number}, public")
+                assert rows(reader, "SELECT name FROM names WHERE name = 'own'") == []
+                writer.execute(
+                    f"CREATE SCHEMA s{number}; CREATE TABLE s{number}.names (name text PRIMARY KEY);"
+                    f"INSERT INTO s{number}.names VALUES ('own')"
+                )
+                assert rows(reader, "SELECT name FROM names WHERE name = 'own'") == [("own",)]
+        first.execute("DROP DATABASE tenants")

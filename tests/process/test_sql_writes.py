@@ -197,7 +197,6 @@ def test_a_refused_statement_writes_nothing(declare, keys):
         "SET SESSION AUTHORIZATION reader": "0A000",
         "SELECT set_config('role', 'reader', false)": "0A000",
         "SELECT set_config('role', 'reader', false) AS done": "22023",
-        "SET search_path = tenant": "0A000",
         "INSERT INTO t (key, n) VALUES ('t:2', 1); SELECT 1 / 0": "22012",
     }.items():
         assert state(client, text) == code, text

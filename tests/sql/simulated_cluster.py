@@ -20,6 +20,7 @@ from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, Leadership
 from workers.engines.sql.locks.server import LockServer
 from workers.engines.sql.parse import owned_ddl
 from workers.engines.sql.plan.plans import PlanCache
+from workers.engines.sql.schema.namespaces import NameDirectory
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import MARK, ConnectionPool
@@ -197,6 +198,9 @@ class Process:
 
     async def latest_definitions(self, names, block=None):
         return [table for table in self.cluster.tables if names is None or table.name in names]
+
+    async def list_names(self, asked):
+        return NameDirectory()
 
     async def apply_level(self):
         return levels.OWN

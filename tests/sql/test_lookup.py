@@ -16,6 +16,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory import columns
 from workers.engines.sql.parse.ddl import parse
 from workers.engines.sql.plan.plans import PlanCache
+from workers.engines.sql.schema.namespaces import NameDirectory
 from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.session import session
 from workers.engines.sql.values import rows
@@ -107,6 +108,9 @@ class Node:
             self.home.shelf.buffer_changes(record(key, fields := fields if number != 3 else {2: "3"}))
             self.stored[key] = [fields[at].encode() if at in fields else None for at in range(len(VALUES))]
             self.home.shelf.buffer_changes(record(f"o:{number}", {0: f"t:{number}"}, place=1))
+
+    async def list_names(self, _):
+        return NameDirectory()
 
     async def visible_tables(self, *_):
         return Visible([TABLE, OTHER], [])

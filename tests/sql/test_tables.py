@@ -4,7 +4,7 @@ import asyncio
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import duckdb
 import pyarrow as pa
@@ -19,6 +19,7 @@ from workers.engines.sql.idle_tables import LARGE_BYTES, IdleTables
 from workers.engines.sql.memory import columns
 from workers.engines.sql.run import cancellation
 from workers.engines.sql.run.execute import open_database
+from workers.engines.sql.schema.namespaces import NameDirectory
 from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import StatementResult
@@ -114,7 +115,9 @@ def test_a_client_cannot_raise_its_timeout_above_the_node_s(monkeypatch: pytest.
         return Visible([], [])
 
     async def run() -> None:
-        session = Session(MagicMock(home=Shards([], 1).homes[0], timeout_ms=50, visible_tables=visible), b"ann")
+        node = MagicMock(home=Shards([], 1).homes[0], timeout_ms=50, visible_tables=visible)
+        node.list_names = AsyncMock(return_value=NameDirectory())
+        session = Session(node, b"ann")
         session.timeout_ms = 999_999_999
         with pytest.raises(SqlError, match="statement timeout"):
             await session.run_statement("SELECT count(*) FROM range(10000000000) a(x), range(1000) b(y) WHERE x%7=y%13")

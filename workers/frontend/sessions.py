@@ -462,6 +462,7 @@ class CommandDispatcher:
         self.sql.note_denial, self.sql.catch_up = tables.note_denial, self.indexes.require_latest
         self.sql.rights, self.sql.refresh = tables.rights, self.indexes.refresh
         self.sql.first_denial = tables.first_denial
+        self.sql.wait_for_catalog = self.indexes.wait_until_loaded
         self.sql.directory.may_run = tables.may_run
         self.sql.note_activity = self.timer.record_port_activity
         self.local_admin.on_pause = self.sql.pause.set

@@ -68,6 +68,12 @@ class Session:
     async def describe(self, text):
         return self.run(f"SELECT * FROM ({text}) LIMIT 0", ()).table.schema
 
+    async def resolve_text(self, text):
+        return text
+
+    async def resolve_table_name(self, text):
+        return text.strip('"')
+
     async def wait_while_paused(self, text):
         """Nobody pauses it."""
 

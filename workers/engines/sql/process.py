@@ -36,6 +36,7 @@ from workers.engines.sql.run.cancellation import exit_for_restart
 from workers.engines.sql.run.execute import open_database
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
+from workers.engines.sql.schema.namespaces import NameDirectory
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.listeners import NotificationFeed
 from workers.engines.sql.session.session import Session
@@ -56,6 +57,7 @@ from workers.engines.sql.wire import (
     GetTableStats,
     ListChanges,
     ListDatabases,
+    ListNames,
     ListSessions,
     ListVisible,
     MayRun,
@@ -113,7 +115,8 @@ class Process:
             partial(_exit_on_memory_error, self._handle_request), self.shelf.buffer_changes, self.ended.set
         )
         self.home = LocalProcess((begin.node, begin.worker), db, self.shelf, self.link)
-        self.plans, self._rights = PlanCache(), RightsCache(begin.shared)
+        self.plans, self._rights = PlanCache(), RightsCache[Visible](begin.shared)
+        self._names = RightsCache[NameDirectory](begin.shared)
         self.watchdog = Watchdog()
         self._pause = SharedPause(begin.shared)
         self.statement_counts = map_statement_counts(begin.shared)
@@ -208,6 +211,11 @@ class Process:
 
     async def apply_level(self) -> int:
         return await self._call_worker(GetApplyLevel(), int)
+
+    async def list_names(self, asked: ListNames) -> NameDirectory:
+        return self._names.find(asked) or await self._names.fetch(
+            asked, partial(self._call_worker, asked, NameDirectory)
+        )
 
     async def list_databases(self) -> DatabaseListing:
         return await self._call_worker(ListDatabases(), DatabaseListing)

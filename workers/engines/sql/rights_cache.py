@@ -9,12 +9,13 @@ from __future__ import annotations
 import mmap
 import os
 from collections.abc import Awaitable, Callable, Hashable
+from typing import Generic, TypeVar
 
 from nodedb_node.host import syscalls
-from workers.engines.sql.wire import Visible
 
 COUNTER_BYTES = 8
 ANSWERS_MAX = 256
+Answer = TypeVar("Answer")
 
 
 class ChangeCounter:
@@ -29,19 +30,19 @@ class ChangeCounter:
         os.pwrite(self.fd, self._count.to_bytes(COUNTER_BYTES), 0)
 
 
-class RightsCache:
+class RightsCache(Generic[Answer]):
     """Caches the worker's replies about permissions until the shared counter changes."""
 
     def __init__(self, fd: int) -> None:
         self._counter = mmap.mmap(fd, COUNTER_BYTES, prot=mmap.PROT_READ)
-        self._answers = dict[Hashable, tuple[bytes, Visible]]()
+        self._answers = dict[Hashable, tuple[bytes, Answer]]()
 
-    def find(self, key: Hashable) -> Visible | None:
+    def find(self, key: Hashable) -> Answer | None:
         """Returns a cached reply that is still right."""
         kept = self._answers.get(key)
         return kept[1] if kept is not None and kept[0] == self._counter[:] else None
 
-    async def fetch(self, key: Hashable, request: Callable[[], Awaitable[Visible]]) -> Visible:
+    async def fetch(self, key: Hashable, request: Callable[[], Awaitable[Answer]]) -> Answer:
         """Returns a new reply, and caches it."""
         count, found = self._counter[:], await request()
         if len(self._answers) >= ANSWERS_MAX:

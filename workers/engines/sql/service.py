@@ -10,6 +10,7 @@ from functools import lru_cache, partial
 from typing import Any, ClassVar, Protocol, get_args
 
 import msgspec
+from msgspec import structs
 
 from nodedb_node import log
 from nodedb_node._native import lib
@@ -23,13 +24,20 @@ from workers.acl.user import READ, WRITE, User
 from workers.engines.sql.client_pause import SharedPause
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.idle_tables import IdleTables
-from workers.engines.sql.lock_placement import LockPlacement, may_locks_outlive_table
+from workers.engines.sql.lock_placement import LockPlacement, may_locks_outlive_table, workers_by_node
 from workers.engines.sql.locks.leases import LockCall
 from workers.engines.sql.locks.shortcut import ShortcutServer
 from workers.engines.sql.port_gate import PortGate
 from workers.engines.sql.rights_cache import ChangeCounter
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
-from workers.engines.sql.schema.namespaces import MAIN_NAMES, created_databases, missing_database_error
+from workers.engines.sql.schema.namespaces import (
+    MAIN_NAMES,
+    NameDirectory,
+    created_databases,
+    missing_database_error,
+    name_directories,
+    name_directory,
+)
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session_directory import SessionDirectory
 from workers.engines.sql.statement_counts import map_statement_counts
@@ -58,6 +66,7 @@ from workers.engines.sql.wire import (
     GetTableStats,
     ListChanges,
     ListDatabases,
+    ListNames,
     ListSessions,
     ListVisible,
     MayRun,
@@ -70,6 +79,7 @@ from workers.engines.sql.wire import (
     PortConfig,
     PortOpened,
     Redefine,
+    RefreshCatalog,
     Reload,
     RestoreTables,
     Rights,
@@ -94,7 +104,7 @@ UNKNOWN = "TRYAGAIN the table was just created or dropped: try again in a moment
 LOST = "UNKNOWN the SQL process has ended: the statement was applied completely or not at all"
 TERM_BYTES = 24  # the part of the sequencer's position that identifies its term
 
-WorkerRequest = AnnounceLockTable | AnswerQuery | AskTables | CallLockTable | EndSqlClients
+WorkerRequest = AnnounceLockTable | AnswerQuery | AskTables | CallLockTable | EndSqlClients | RefreshCatalog
 
 TABLES = SidecarSpec(
     "workers.engines.sql", "sql", "table", UNKNOWN, base_bytes=72 << 20, connects_as=AdoptedKind.TABLES
@@ -162,6 +172,7 @@ class SqlService:
         self.change: Callable[[CatalogChange], Awaitable[None]]  # raises SqlError
         self.catch_up: Callable[[], Awaitable[None]]  # fetches the leader's catalog; raises ReplyError
         self.refresh: Callable[[], Awaitable[None]]  # the same, unless the leader does not reply in a moment
+        self.wait_for_catalog: Callable[[], Awaitable[None]]  # after the start; raises ReplyError
         self.may_write: Callable[[MayWrite], Awaitable[Visible]]
         self.first_denial: Callable[[MayRun], list[str]]
         self.note_activity: Callable[[PortActivity], None]
@@ -268,6 +279,8 @@ class SqlService:
             return await self.locks.server.handle_request(request.call)
         if isinstance(request, AnnounceLockTable):
             return await self.locks.follow(request)
+        if isinstance(request, RefreshCatalog):
+            return await self.refresh()
         if isinstance(request, EndSqlClients):
             with suppress(Refused):  # without a process there are no connections
                 return await self.sidecar.require_link().call(request.wanted, int)
@@ -338,6 +351,8 @@ class SqlService:
                 return self._change_catalog(asked)
             case GetDefinitions(names, block):
                 return self._newest_tables(names, block)
+            case ListNames() as asked:
+                return self._list_names(asked)
             case GetApplyLevel():
                 return self.sidecar.cluster_apply_level
             case ListChanges(block):
@@ -461,13 +476,37 @@ class SqlService:
         return {name: (one.committed, current.get(name)) for name, one in self.claims.items() if one.block == block}
 
     async def _change_catalog(self, asked: CatalogChange) -> list[str] | int:
+        before = self._committed_names()
         try:
             await self.change(asked)
         except TableClaimedError as claimed:
             return claimed.block
         except SqlError as error:
             return [error.code, error.message, error.hint, *error.denied]
+        if self._committed_names() != before:
+            await self._refresh_other_nodes()
         return []
+
+    async def _list_names(self, asked: ListNames) -> NameDirectory:
+        await self.wait_for_catalog()
+        found = name_directory(
+            visible_tables(asked.block, self.declared, self.claims), asked.database, asked.is_complete
+        )
+        claims = (claim for name, claim in self.claims.items() if name.endswith(".") and claim.block != asked.block)
+        return structs.replace(found, blocks=frozenset(claim.block for claim in claims))
+
+    def _committed_names(self) -> dict[str, NameDirectory]:
+        return name_directories(visible_tables(0, self.declared, self.claims))
+
+    async def _refresh_other_nodes(self) -> None:
+        """A fence protects a table's definition, but nothing protects the choice of a table by its name. So a change
+        of names is acknowledged only when all nodes that answer have it."""
+        boot = self._host.boot
+        others = ((node, workers) for node, workers in workers_by_node(boot).items() if node != boot.node_number)
+        requests = [RefreshCatalog(Share(node, worker, b"")) for node, workers in others for worker in range(workers)]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._host.engine.timeouts.command_ms / 2000):
+                await asyncio.gather(*(self._ask(one.share.worker, one) for one in requests), return_exceptions=True)
 
     async def _take_snapshots(self, tables: list[int], question: bytes) -> list[PeerReply]:
         shares = await self._peers.recent_shares()

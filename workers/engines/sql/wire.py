@@ -338,6 +338,14 @@ class Rights(Struct, frozen=True):
     may_create: bool  # owned tables of any name in the database
 
 
+class ListNames(Struct, frozen=True, tag="names"):
+    """Reply: NameDirectory."""
+
+    database: str
+    block: int  # the DDL transaction whose uncommitted definitions are included
+    is_complete: bool  # see `name_directory`
+
+
 class ListDatabases(Struct, frozen=True, tag="databases"):
     """Reply: DatabaseListing."""
 
@@ -422,6 +430,7 @@ ToWorker = (
     | ListSessions
     | GetRights
     | ListDatabases
+    | ListNames
     | GetNodeState
     | GetPortConfig
     | PortOpened
@@ -558,6 +567,12 @@ class EndSqlClients(Struct, frozen=True, tag="sql-end"):
     """Ask a worker of this node to close connections of the PostgreSQL port. Reply: their number."""
 
     wanted: Disconnect
+    share: Share
+
+
+class RefreshCatalog(Struct, frozen=True, tag="sql-refresh"):
+    """Have a worker fetch the newest definitions. Reply: null."""
+
     share: Share
 
 

@@ -32,7 +32,7 @@ from workers.engines.sql.parse.scanner import (
 from workers.engines.sql.schema import claims
 from workers.engines.sql.schema.names import name_taken_error
 from workers.engines.sql.schema.namespaces import check_namespaces
-from workers.engines.sql.schema.table import ENUM, ROWS_PREFIX, Table, catalog_name
+from workers.engines.sql.schema.table import ENUM, ROWS_PREFIX, SCHEMA, Table, catalog_name
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import (
     CatalogChange,
@@ -135,7 +135,7 @@ class AuthorizedCatalog:
             return Visible(asked, [], blocks, adding)
 
         def may_read(table: Table) -> bool:
-            if known.user.may_access_prefix(table.prefix.encode(), READ, "sql"):
+            if table.kind == SCHEMA or known.user.may_access_prefix(table.prefix.encode(), READ, "sql"):
                 return True
             # An enum is part of the definitions that use it.
             neighbours = (other for other in tables if other.database == table.database)

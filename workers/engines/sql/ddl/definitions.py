@@ -52,7 +52,8 @@ from workers.engines.sql.parse.stored_expressions import (
     with_object_renamed,
     without_table_names,
 )
-from workers.engines.sql.schema.names import name_taken_error, spelling_hint
+from workers.engines.sql.schema.names import definition_exists_error, name_taken_error, spelling_hint
+from workers.engines.sql.schema.namespaces import name_beside, name_in_schema
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import (
     ENUM,
@@ -152,8 +153,8 @@ class SchemaDraft:
             return self._resolve_alter(statement)
         actions = list[tuple[str, Action]]()
         for name in statement.names:
-            if table := self.table_of_index(name):
-                actions.append((table.name, DropAction("INDEX", name, statement.if_there, statement.cascades)))
+            if found := self.find_index(name):
+                actions.append((found[0].name, DropAction("INDEX", found[1], statement.if_there, statement.cascades)))
             elif not statement.if_there:
                 raise SqlError("42704", f'index "{name}" does not exist')
         return actions
@@ -163,11 +164,11 @@ class SchemaDraft:
         name, action, table = statement.table, statement.actions[0], self.find_definition(statement.table)
         noun = statement.tag.removeprefix("ALTER ").lower() if statement.tag.startswith("ALTER") else "table"
         new = action.new if isinstance(action, Rename) and not action.part else ""
-        if new and noun in ("table", "index") and (owner := self.table_of_index(name)):
-            return [(owner.name, Rename(new, name))]
+        if new and noun in ("table", "index") and (index := self.find_index(name)):
+            return [(index[0].name, Rename(new, index[1]))]
         has_no_effect = statement.actions in ([ChangeOwner()], [TuneStorage()])
-        if has_no_effect and noun == "index" and (owner := self.table_of_index(name)):
-            return [(owner.name, action)]
+        if has_no_effect and noun == "index" and (index := self.find_index(name)):
+            return [(index[0].name, action)]
         may_be_sequence = noun == "sequence" or (noun == "table" and (new or has_no_effect))
         if may_be_sequence and (found := find_sequence(self.tables, name)) and found.name == name:
             if has_no_effect:
@@ -180,12 +181,14 @@ class SchemaDraft:
         if table is None and statement.if_there:
             return []
         self.require_definition(name, noun)
-        if (
-            new.lower() == name.lower() and new != self.require_owned_table(name).name
-        ):  # the two names cannot exist together
-            interim = f"renaming {self.require_owned_table(name).origin}"
-            return [(name, Rename(interim)), (interim, action)]
-        return [(name, one) for one in statement.actions]
+        if not new:
+            return [(name, one) for one in statement.actions]
+        table = self.require_owned_table(name)
+        new = name_beside(table, new)
+        if new.lower() == name.lower() and new != name:  # the two names cannot exist together
+            interim = name_beside(table, f"renaming {table.origin}")
+            return [(name, Rename(interim)), (interim, Rename(new))]
+        return [(name, Rename(new))]
 
     def require_definition(self, name: str, noun: str) -> Table:
         """The definition, if it is a table, a sequence or a type as the statement says."""
@@ -208,13 +211,17 @@ class SchemaDraft:
             raise SqlError("0A000", message, "this needs a table that was created without WITH (prefix = …)")
         return table
 
-    def table_of_index(self, name: str) -> Table | None:
-        for table in (table for table in self._tables.values() if not table.is_dropped):
-            if _find_recorded_index(table, name) or (
-                (index := _find_index(table, name)) and index.purpose != REFERENCE
-            ):
-                return table
-        return None
+    def find_index(self, name: str) -> tuple[Table, str] | None:
+        """The table of an index, and the index's name without the schema."""
+        pairs = ((table, index) for table in self._tables.values() for index in table.index_names)
+        return next(
+            (one for one in pairs if name_in_schema(one[0].schema, one[1]) == name and not one[0].is_dropped), None
+        )
+
+    def schema_of(self, name: str) -> str:
+        """That of a new object, or nothing for public."""
+        schema, dot, own = name.partition(".")
+        return schema if own and self.find_definition(schema + dot) else ""
 
     def _update_table(self, table: Table, **fields: Any) -> Table:
         self._tables[table.name.lower()] = changed = structs.replace(table, **fields)
@@ -223,8 +230,7 @@ class SchemaDraft:
     def _relation_like(self, name: str) -> str:
         """The name of the table or index that has this one in any case, or nothing."""
         for table in (table for table in self._tables.values() if not table.is_dropped):
-            indexes = [index.name for index in table.indexes if index.purpose != REFERENCE]
-            for taken in (table.name, *indexes, *(index.name for index in table.recorded_indexes)):
+            for taken in (table.name, *(name_in_schema(table.schema, index) for index in table.index_names)):
                 if taken.lower() == name.lower():
                     return taken
         return ""
@@ -234,8 +240,7 @@ class SchemaDraft:
     def _check_name_unused(self, name: str, kind: str) -> None:
         sequence = find_sequence(self.tables, name) if kind == "sequence" else None
         if taken := sequence.name if sequence else self._relation_like(name):
-            code, noun = ("42710", "type") if kind == ENUM else ("42P07", "relation")
-            raise name_taken_error(code, noun, name, taken)
+            raise definition_exists_error(kind, name, taken)
         if not {*":{}"}.isdisjoint(name):
             raise SqlError("42602", "a table's name is part of its keys, and cannot contain a colon or braces")
 
@@ -249,7 +254,7 @@ class SchemaDraft:
             self._context.require_level(f"a {wanted.kind}")
         elif not wanted.columns:
             raise unsupported_error("a table without columns")
-        self._update_table(table, database=self._context.database)
+        self._update_table(table, database=self._context.database, schema=self.schema_of(wanted.name))
         for column in wanted.columns:
             self._add_column(self.require_owned_table(wanted.name), AddColumn(column, []))
         for column in wanted.columns:
@@ -359,6 +364,10 @@ class SchemaDraft:
         check_enum_labels(column.labels)
         if column.generated and not column.sequence:
             column = self._with_free_sequence_name(table, column)
+        if column.sequence and column.sequence.name:
+            column = structs.replace(
+                column, sequence=structs.replace(column.sequence, name=name_beside(table, column.sequence.name))
+            )
         if column.sequence:
             ColumnSequence(table, column).check_options()
             self._check_name_unused(column.sequence.name, "sequence")
@@ -487,6 +496,8 @@ class SchemaDraft:
                 self._put_column(table, old, generated="", sequence=None)
                 self._remove_object_uses(ColumnSequence(table, old).name, cascades=False)
             return
+        if "name" in action.options:
+            action = replace(action, options=action.options | {"name": name_beside(table, action.options["name"])})
         self._check_name_unused(action.options.get("name", ""), "sequence")
         before = ColumnSequence(table, old)
         kept = {"start": before.start} if old.has_sequence else {}
@@ -528,6 +539,8 @@ class SchemaDraft:
             or (column := _require_column(self.require_definition(owner, "table"), name)).has_sequence
         ):
             raise unsupported_error("taking a sequence from its column, or giving a column a second one")
+        if sequence.table.schema != self.require_owned_table(owner).schema:
+            raise SqlError("55000", "sequence must be in same schema as table it is linked to")
         options = structs.replace(sequence.column.sequence or SequenceOptions(), name=sequence.name, type=sequence.type)
         options = structs.replace(options, first_key=sequence.identity)
         self._update_table(sequence.table, is_dropped=True)
@@ -587,19 +600,20 @@ class SchemaDraft:
         is_relation = wanted.purpose not in (CHECK, REFERENCE)
         own = {one.name.lower() for one in table.indexes} | {one.name.lower() for one in table.checks}
         if wanted.name:
-            if is_relation and (taken := self._relation_like(wanted.name)):
-                raise name_taken_error("42P07", "relation", wanted.name, taken)
+            if is_relation and (taken := self._relation_like(name := name_in_schema(table.schema, wanted.name))):
+                raise name_taken_error("42P07", "relation", name, taken)
             if wanted.name.lower() in own:
                 raise SqlError("42710", f'constraint "{wanted.name}" for relation "{table.name}" already exists')
             return wanted.name
-        stem = "_".join([table.name, *([] if wanted.purpose == PRIMARY else columns)]).encode()
+        stem = "_".join([table.name_without_schema, *([] if wanted.purpose == PRIMARY else columns)]).encode()
         endings = (f"_{SUFFIXES[wanted.purpose]}{number or ''}" for number in itertools.count())
         names = (stem[: NAME_BYTES_MAX - len(ending)].decode(errors="ignore") + ending for ending in endings)
-        return next(name for name in names if name.lower() not in own and not self._relation_like(name))
+        names = (name for name in names if name.lower() not in own)
+        return next(name for name in names if not self._relation_like(name_in_schema(table.schema, name)))
 
     def _add_constraint(self, table: Table, wanted: Constraint, is_new: bool) -> None:
         """Adds a constraint or an index. `is_new` says that the table has no rows yet."""
-        if wanted.unless_there and self._relation_like(wanted.name) == wanted.name:
+        if wanted.unless_there and self._relation_like(name := name_in_schema(table.schema, wanted.name)) == name:
             return
         if len(table.checks if wanted.purpose == CHECK else [*table.indexes, *table.recorded_indexes]) >= PARTS_MAX:
             raise SqlError("54000", f"a table can have at most {PARTS_MAX} indexes and keys, and as many checks")
@@ -665,7 +679,7 @@ class SchemaDraft:
         columns = [index.columns[named.index(name)] for name in target.columns]
         key = ForeignKey(index.name, table.name, columns, index.number, parent.name, target.columns, target.number)
         self._check_key_types(key)
-        return structs.replace(key, is_valid=wanted.is_valid, **wanted.options)
+        return structs.replace(key, is_valid=wanted.is_valid, child_has_schema=bool(table.schema), **wanted.options)
 
     def _check_key_types(self, key: ForeignKey) -> None:
         for own, other in zip(key.columns, key.parent_columns, strict=True):

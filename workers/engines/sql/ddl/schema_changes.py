@@ -39,6 +39,8 @@ from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.rewrite.former_rules import computed_texts
 from workers.engines.sql.schema.claims import only_adds
+from workers.engines.sql.schema.names import definition_exists_error
+from workers.engines.sql.schema.namespaces import missing_schema_error, schema_entry_name
 from workers.engines.sql.schema.owned_keys import (
     bucket_keys,
     index_prefix,
@@ -185,7 +187,7 @@ class SchemaChanger:
             if error.code != "55006" or not (await self._load_draft()).find_definition(table.name):
                 raise
             if not wanted.unless_there:
-                raise SqlError("42P07", f'relation "{table.name}" already exists') from None
+                raise definition_exists_error(table.kind, table.name, table.name) from None
 
     async def _check_prefix_unused(self, table: Table) -> None:
         """Refuses a new table if keys with its prefixes exist. Leftover sequence counters are harmless."""
@@ -226,6 +228,21 @@ class SchemaChanger:
         draft.drop([table.name for table in owned if not table.is_dropped], wanted.cascades)
         await self._publish_drop(draft, [table for table in owned if table.is_dropped])
         return [name for name, table in named.items() if table is not None and not table.is_owned]
+
+    async def drop_schemas(self, wanted: NamedObjectsStatement) -> None:
+        draft, names = await self._load_draft(), list[str]()
+        for schema in wanted.names:
+            members = [table.name for table in draft.tables if table.schema == schema]
+            if members and not wanted.cascades:
+                raise SqlError(
+                    "2BP01", f"cannot drop schema {schema} because {members[0]} depends on it", "add CASCADE"
+                )
+            if draft.find_definition(entry := schema_entry_name(schema)):
+                names += [*members, entry]
+            elif not wanted.if_there:
+                raise missing_schema_error(schema)
+        draft.drop([*dict.fromkeys(names)], wanted.cascades)
+        await self._publish_drop(draft, [])
 
     async def drop_all(self) -> None:
         """Empties the database."""
@@ -519,7 +536,7 @@ class SchemaChanger:
             is_new = check.is_valid and check.name not in [one.name for one in before.checks if one.is_valid]
             if is_new and await self._has_matching_row(table, f"NOT ({check.expression})", check.rules):
                 message = f'check constraint "{check.name}" of relation "{table.name}" is violated by some row'
-                raise constraints.violation_error("23514", message, table.name, constraint=check.name)
+                raise constraints.violation_error("23514", message, table, constraint=check.name)
 
 
 def _are_additions(changes: Sequence[tuple[Table | None, Table]]) -> bool:

@@ -38,6 +38,8 @@ async def run_ddl(host: DdlSession, changer: SchemaChanger, statement: Statement
             return "; ".join(filter(None, [await changer.alter(statement), statement.notice]))
         case NamedObjectsStatement("DROP INDEX"):
             return await changer.alter(statement)
+        case NamedObjectsStatement("DROP SCHEMA"):
+            await changer.drop_schemas(statement)
         case NamedObjectsStatement():
             await drop_prefix_tables(host, await changer.drop(statement))
     return ""

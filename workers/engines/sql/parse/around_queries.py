@@ -17,7 +17,6 @@ from workers.engines.sql.parse.postgres import (
     constant_kind_and_text,
     name_parts,
     parse,
-    spelled_table_name,
 )
 from workers.engines.sql.parse.scanner import Edit, apply_edits, quote_identifier
 
@@ -28,8 +27,8 @@ BINARY, HOLD = 0x1, 0x20  # bits in a cursor's options
 class Copy:
     """COPY … FROM STDIN, or COPY … TO STDOUT."""
 
-    table: str  # this and the columns keep their capitals
-    columns: list[str]
+    table: str  # as in the statement
+    columns: list[str]  # with their capitals
     query: str  # selects the rows to send, or the columns to receive
     incoming: bool
     options: dict[str, str]
@@ -59,12 +58,17 @@ def parse_copy(statement: Statement, implied: Sequence[str] = ()) -> Copy:
         raise SqlError("0A000", "COPY supports only FROM STDIN and TO STDOUT", "psql's \\copy reads and writes files")
     if "whereClause" in fields:
         raise SqlError("0A000", "COPY does not support WHERE")
-    table = "" if query else spelled_table_name(fields["relation"])
+    table = "" if query else _relation_text(statement, fields["relation"])
     columns = name_parts(fields.get("attlist", ())) or [*implied]
     column_list(columns)  # refuses a repeated name
-    query = query or f"SELECT {', '.join(map(quote_identifier, columns)) or '*'} FROM {quote_identifier(table)}"
+    query = query or f"SELECT {', '.join(map(quote_identifier, columns)) or '*'} FROM {table}"
     options = dict(_parse_copy_option(one["DefElem"]) for one in fields.get("options", ()))
     return Copy(table, columns, query, "is_from" in fields, options)
+
+
+def _relation_text(statement: Statement, relation: Tree) -> str:
+    first = statement.token_index_at(relation["location"])
+    return statement.text_between_tokens(first, first + 1 + 2 * len(relation.keys() & {"schemaname", "catalogname"}))
 
 
 def _parse_copy_option(option: Tree) -> tuple[str, str]:

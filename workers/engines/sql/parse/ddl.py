@@ -138,7 +138,7 @@ def _parse_table_name(pieces: TokenReader) -> str:
     name = _parse_name(pieces, "a table name")
     if pieces.accept_keyword("."):
         if name != "public":
-            raise SqlError("3F000", f'schema "{name}" does not exist: all tables are in the schema public')
+            raise SqlError("3F000", f'a table over a prefix cannot be in the schema "{name}"', "use public")
         name = _parse_name(pieces, "a table name")
     return name
 

@@ -34,6 +34,7 @@ from workers.engines.sql.parse.stored_expressions import (
     returns_set,
 )
 from workers.engines.sql.schema.column_types import CHAR, INET, JSON, JSONB, owned_column_type
+from workers.engines.sql.schema.namespaces import PUBLIC, missing_schema_error, name_in_schema, schema_entry_name
 from workers.engines.sql.schema.table import (
     ALWAYS,
     BUCKETS,
@@ -45,6 +46,7 @@ from workers.engines.sql.schema.table import (
     INTEGERS,
     PRIMARY,
     REFERENCE,
+    SCHEMA,
     SEQUENCE,
     SERIAL,
     SET_DEFAULT,
@@ -273,7 +275,7 @@ def parse_without_effect(statement: postgres.Statement) -> tuple[str, str] | Non
     match statement.tree:
         case {"CreateSchemaStmt": {"schemaname": "public", "if_not_exists": True}}:
             return "CREATE SCHEMA", 'schema "public" already exists, skipping'
-        case {"AlterOwnerStmt": {"objectType": "OBJECT_SCHEMA", "object": {"String": {"sval": "public"}}}}:
+        case {"AlterOwnerStmt": {"objectType": "OBJECT_SCHEMA"}}:
             return "ALTER SCHEMA", NO_OWNERS
         case {"AlterOwnerStmt": {"objectType": "OBJECT_DATABASE"}}:
             return "ALTER DATABASE", NO_OWNERS
@@ -300,6 +302,8 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
     match source.statement.kind, fields:
         case "CreateStmt", _:
             return _parse_create_table(source, fields)
+        case "CreateSchemaStmt", _:
+            return _parse_create_schema(fields)
         case "CreateTableAsStmt", _:
             raise unsupported_error("CREATE TABLE … AS", "list the columns, and use INSERT … SELECT")
         case "IndexStmt", _:
@@ -310,16 +314,15 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
             return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, actions)
         case "AlterTableStmt", {"objtype": "OBJECT_SEQUENCE" | "OBJECT_INDEX" as kind, "cmds": [change]}:
             if (action := _parse_alter_action(source, change["AlterTableCmd"])) in (ChangeOwner(), TuneStorage()):
-                return Alter(kind.replace("OBJECT_", "ALTER "), _relation_name(fields["relation"]), if_there, [action])
+                return Alter(
+                    kind.replace("OBJECT_", "ALTER "), _relation_name(fields["relation"], kind), if_there, [action]
+                )
         case "AlterOwnerStmt", {"objectType": "OBJECT_TYPE"}:
             return Alter("ALTER TYPE", _unqualified_name(_name_parts(fields["object"])), False, [ChangeOwner()])
         case "RenameStmt", _:
             return _parse_rename(fields)
-        case "DropStmt", {"removeType": "OBJECT_TABLE" | "OBJECT_INDEX" | "OBJECT_SEQUENCE" | "OBJECT_TYPE" as kind}:
-            names = [_unqualified_name(_name_parts(one)) for one in fields["objects"]]
-            return NamedObjectsStatement(
-                f"DROP {kind.removeprefix('OBJECT_')}", names, if_there, _has_cascade_option(fields)
-            )
+        case "DropStmt", _:
+            return _parse_drop(fields)
         case "TruncateStmt", _:
             names = [_relation_name(one["RangeVar"]) for one in fields["relations"]]
             return NamedObjectsStatement(
@@ -358,11 +361,27 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
     return None
 
 
+def _parse_drop(fields: Tree) -> NamedObjectsStatement | None:
+    objects = [*map(_name_parts, fields["objects"])]
+    match kind := fields["removeType"].removeprefix("OBJECT_"):
+        case "TABLE" | "SEQUENCE" | "TYPE" | "SCHEMA":
+            names = [*map(_unqualified_name, objects)]
+        case "INDEX":
+            names = [*map(_index_name, objects)]
+        case _:
+            return None
+    if kind == "SCHEMA" and PUBLIC in names:
+        raise unsupported_error("dropping the schema public", "drop its tables")
+    return NamedObjectsStatement(f"DROP {kind}", names, "missing_ok" in fields, _has_cascade_option(fields))
+
+
 def _parse_rename(fields: Tree) -> Alter | None:
     new, if_there = fields["newname"], "missing_ok" in fields
     match kind := fields["renameType"].removeprefix("OBJECT_"):
         case "TABLE" | "INDEX" | "SEQUENCE":
-            return Alter(f"ALTER {kind}", _relation_name(fields["relation"]), if_there, [Rename(new)])
+            return Alter(
+                f"ALTER {kind}", _relation_name(fields["relation"], fields["renameType"]), if_there, [Rename(new)]
+            )
         case "TYPE":
             return Alter(
                 "ALTER TYPE", _unqualified_name(_name_parts(fields["object"])), False, [Rename(_new_type_name(new))]
@@ -403,8 +422,13 @@ def _name_parts(node: Any) -> list[str]:
 
 def _unqualified_name(parts: list[str]) -> str:
     if parts[:-1] not in ([], ["public"]):
-        raise SqlError("3F000", f'schema "{parts[0]}" does not exist: all tables are in the schema public')
+        raise missing_schema_error(parts[0])
     return parts[-1]
+
+
+def _index_name(parts: list[str]) -> str:
+    """It may still have its schema: see schema_names.py."""
+    return name_in_schema(*parts) if len(parts) == 2 else _unqualified_name(parts)
 
 
 def _qualified_column(parts: list[str]) -> tuple[str, str]:
@@ -413,10 +437,21 @@ def _qualified_column(parts: list[str]) -> tuple[str, str]:
     return _unqualified_name(parts[:-1]), parts[-1]
 
 
-def _relation_name(fields: Tree) -> str:
+def _relation_name(fields: Tree, kind: str = "OBJECT_TABLE") -> str:
     if fields["relpersistence"] == "t":
         raise unsupported_error("a temporary relation")
-    return _unqualified_name([fields[part] for part in ("catalogname", "schemaname", "relname") if part in fields])
+    parts = [fields[part] for part in ("catalogname", "schemaname", "relname") if part in fields]
+    return _index_name(parts) if kind == "OBJECT_INDEX" else _unqualified_name(parts)
+
+
+def _parse_create_schema(fields: Tree) -> CreateTable:
+    if "schemaname" not in fields or "schemaElts" in fields:
+        raise unsupported_error("CREATE SCHEMA without a name, or with statements")
+    if (name := fields["schemaname"]) in (PUBLIC, "information_schema"):
+        raise SqlError("42P06", f'schema "{name}" already exists')
+    if name.startswith("pg_") or "." in name:
+        raise SqlError("42939", f'unacceptable schema name "{name}"', 'it cannot begin with "pg_" or contain a dot')
+    return CreateTable(schema_entry_name(name), "if_not_exists" in fields, [], [], "CREATE SCHEMA", SCHEMA)
 
 
 def _has_cascade_option(fields: Tree) -> bool:

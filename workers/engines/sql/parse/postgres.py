@@ -25,6 +25,7 @@ from postgast.native import lib
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import scanner
 from workers.engines.sql.parse.scanner import REPAIRS_MAX, WRITES, Edit, Token, apply_edits, quote_identifier
+from workers.engines.sql.schema.namespaces import missing_schema_error
 from workers.engines.sql.schema.table import NAME_BYTES_MAX
 
 Tree = dict[str, Any]
@@ -163,7 +164,7 @@ def table_name(relation: Tree) -> str:
 def spelled_table_name(relation: Tree) -> str:
     """Raises SqlError."""
     if (schema := relation.get("catalogname") or relation.get("schemaname") or "public").lower() != "public":
-        raise SqlError("3F000", f'schema "{schema}" does not exist: all tables are in the schema public')
+        raise missing_schema_error(schema)
     return str(relation["relname"])
 
 

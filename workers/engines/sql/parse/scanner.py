@@ -186,6 +186,11 @@ def strip_quotes(word: str) -> str:
     return word
 
 
+def token_name(token: Token) -> str:
+    """The name that a token stands for: in lower case, unless it is quoted."""
+    return strip_quotes(token.text) if token.kind == "quoted" else token.text.encode().lower().decode()
+
+
 def quote_identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 

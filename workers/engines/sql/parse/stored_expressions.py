@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise, takewhile
 
 from workers.engines.sql.errors import SqlError
@@ -18,6 +18,7 @@ from workers.engines.sql.parse.scanner import (
     strip_quotes,
     tokens,
 )
+from workers.engines.sql.schema.namespaces import name_in_schema
 
 AFTER_DEFAULT = (",", "NOT", "NULL", "CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "REFERENCES", "DEFAULT", "GENERATED")
 VOLATILE = ("random", "uuid", "clock_timestamp", "nextval")  # substrings of the names of volatile functions
@@ -116,13 +117,13 @@ def without_table_names(expression: str) -> str:
 def relation_name(text: str) -> str:
     """The name in a text such as 'public."Users"'. Raises SqlError."""
     words = [strip_quotes(one.text) if one.kind == "quoted" else one.text.lower() for one in tokens(text)]
-    if not words or words[:-1] not in ([], ["public", "."]):
+    if not words or words[1:-1] not in ([], ["."]) or len(words) == 2:
         raise SqlError("42P01", f'relation "{text[:128]}" does not exist')
-    return words[-1]
+    return name_in_schema(words[0] if words[1:] else "", words[-1])
 
 
-def _strip_casts(node: Tree) -> Tree:
-    return _strip_casts(node["TypeCast"]["arg"]) if "TypeCast" in node else node
+def strip_casts(node: Tree) -> Tree:
+    return strip_casts(node["TypeCast"]["arg"]) if "TypeCast" in node else node
 
 
 def parse_expression_tree(expression: str) -> Tree:
@@ -133,7 +134,7 @@ def parse_expression_tree(expression: str) -> Tree:
 
 def index_part_name(expression: str) -> str:
     """What a column or an expression adds to the generated name of its index."""
-    match _strip_casts(parse_expression_tree(expression)):
+    match strip_casts(parse_expression_tree(expression)):
         case {"ColumnRef": {"fields": parts}} | {"FuncCall": {"funcname": parts}}:
             return postgres.name_parts(parts)[-1]
     return "expr"
@@ -141,14 +142,14 @@ def index_part_name(expression: str) -> str:
 
 def string_constant_value(expression: str) -> str | None:
     """Returns the value of a string constant, ignoring casts, or None for another expression."""
-    text: str | None = _strip_casts(parse_expression_tree(expression)).get("A_Const", {}).get("sval", {}).get("sval")
+    text: str | None = strip_casts(parse_expression_tree(expression)).get("A_Const", {}).get("sval", {}).get("sval")
     return text
 
 
 def _sequence_argument(call: Tree) -> Tree:
     """The constant that a call of nextval has, if it is such a call."""
     is_nextval = postgres.name_parts(call.get("funcname", ()))[-1:] == ["nextval"] and "args" in call
-    found: Tree = _strip_casts(call["args"][0]).get("A_Const", {}) if is_nextval else {}
+    found: Tree = strip_casts(call["args"][0]).get("A_Const", {}) if is_nextval else {}
     return found if "sval" in found else {}
 
 
@@ -199,6 +200,16 @@ def returns_set(expression: str) -> bool:
     calls = postgres.find_nodes(parse_expression_tree(expression), "FuncCall")
     names = {postgres.name_parts(one["funcname"])[-1] for one in calls}
     return any(map(SET_RETURNING.fullmatch, names - {"json_keys", "map_keys"}))  # duckdb's two give a list
+
+
+def with_objects_spelled(expression: str, spell: Callable[[str], str]) -> str:
+    """Replaces the names of types and sequences for which `spell` returns a text."""
+    statement, edits = postgres.parse(SELECT + expression), list[Edit]()
+    for _, token in _object_tokens(statement):
+        is_text = token.kind == "string"
+        if text := spell(relation_name(strip_quotes(token.text)) if is_text else strip_quotes(token.text)):
+            edits.append(Edit(token.start, token.end, quote_literal(text) if is_text else text))
+    return apply_edits(statement.text, edits).removeprefix(SELECT) if edits else expression
 
 
 def with_object_renamed(expression: str, old: str, new: str) -> str:

@@ -25,6 +25,7 @@ from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import CLOSED
 from workers.engines.sql.pgwire import catalog_rows
+from workers.engines.sql.pgwire.catalog_names import SHADOWED
 from workers.engines.sql.pgwire.catalog_tables import (
     CLASS_IDS,
     HELPERS,
@@ -41,6 +42,7 @@ from workers.engines.sql.rewrite import functions
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext
 from workers.engines.sql.rewrite.statement import prepare_query
 from workers.engines.sql.run.cancellation import CancellableTask
+from workers.engines.sql.schema.namespaces import PUBLIC, schema_entry_name
 from workers.engines.sql.schema.table import enum_labels_by_name
 from workers.engines.sql.values.types import NAMES, TYPES
 from workers.engines.sql.values.zones import zone_names
@@ -61,9 +63,10 @@ class CatalogCache:
 
     def view_for_user(self, tables: Tables, user: str, database: str, settings: SessionSettings) -> CatalogView:
         """Returns a user's view of the catalog for these tables, which is cached."""
-        qualifier = "" if "public" in settings.get("search_path") else "public."
-        key = qualifier, tuple((name, schema.serialize().to_pybytes()) for name, schema in tables.items())
-        found = self._made.pop(key, None) or Catalog(tables, qualifier)
+        path = [name for name in settings.search_path if name == PUBLIC or schema_entry_name(name) in tables]
+        qualifies = PUBLIC in path and PUBLIC not in settings.get("search_path").lower()
+        key = *path, qualifies, tuple((name, schema.serialize().to_pybytes()) for name, schema in tables.items())
+        found = self._made.pop(key, None) or Catalog(tables, path, qualifies)
         self._made[key] = found
         if len(self._made) > CATALOGS_MAX:
             self._made.popitem(last=False)
@@ -73,8 +76,8 @@ class CatalogCache:
 class Catalog:
     """The duckdb database of one catalog, built on first use."""
 
-    def __init__(self, tables: Tables, qualifier: str) -> None:
-        self._tables, self._qualifier, self._lock = tables, qualifier, threading.Lock()
+    def __init__(self, tables: Tables, path: list[str], qualifies: bool) -> None:
+        self._tables, self.path, self._qualifies, self._lock = tables, path, qualifies, threading.Lock()
         self._db: Any = None
         self.enums = enum_labels_by_name(filter(None, map(catalog_rows.table_definition_from_schema, tables.values())))
 
@@ -86,7 +89,7 @@ class Catalog:
         """Blocks its thread for about a second of CPU time, unless the database exists."""
         with self._lock:
             if self._db is None:
-                self._db = _build_database(self._tables, self._qualifier)
+                self._db = _build_database(self._tables, self.path, self._qualifies)
 
     def connect(self, dialect: Dialect) -> Any:
         self.build()
@@ -115,7 +118,7 @@ class CatalogView(CancellableTask):
         try:
             with self.running(cursor):
                 variables = {"user": self._user, "database": self._database, "zone": self._dialect.zone}
-                variables |= {"settings": json.dumps(self._settings), "schema": "public"}
+                variables |= {"settings": json.dumps(self._settings), "schemas": json.dumps(self.catalog.path)}
                 variables |= {name: msgspec.json.encode(fact).decode() for name, fact in (facts or {}).items()}
                 for name, value in variables.items():
                     cursor.execute(f"SET VARIABLE {name} = {quote_literal(value)}")
@@ -154,6 +157,7 @@ class CatalogScript:
         self.statements = ["CREATE SCHEMA pg", "CREATE SCHEMA info", "CREATE SCHEMA public", SEARCH, JSONB]
         self._tables = parse_table_listing(PG) | parse_table_listing(HELPERS)
         self._rows = dict[str, list[str]]()
+        self._shadowed = list[object]()
         for schema, tables in (("pg", self._tables), ("info", parse_table_listing(INFORMATION))):
             for name, columns in tables.items():
                 self.statements.append(f"CREATE TABLE {schema}.{name} ({', '.join(map(' '.join, columns.items()))})")
@@ -162,12 +166,16 @@ class CatalogScript:
             self.statements.append(f"CREATE VIEW pg.{name} AS SELECT item.* FROM (SELECT unnest({rows}) AS item)")
 
     def add(self, table: str, /, **row: object) -> None:
+        if table == SHADOWED:
+            self._shadowed.append(row["oid"])
+            return
         values = (_sql_literal(row.get(name, EMPTY.get(kind))) for name, kind in self._tables[table].items())
         self._rows.setdefault(table, []).append(f"({', '.join(values)})")
 
     def text(self) -> str:
         rows = [f"INSERT INTO pg.{table} VALUES {', '.join(rows)}" for table, rows in self._rows.items()]
-        macros = [f"CREATE MACRO pg.{macro.strip()}" for macro in MACROS.split(";\n")]
+        macros = [f"CREATE MACRO pg.{SHADOWED}() AS {_sql_literal(self._shadowed)}::UINTEGER[]"]
+        macros += [f"CREATE MACRO pg.{macro.strip()}" for macro in MACROS.split(";\n")]
         views = [f"CREATE VIEW {view.strip()}" for view in VIEWS.split(";\n")]
         return "; ".join([*self.statements, *rows, *macros, *views, LOCK])
 
@@ -180,9 +188,9 @@ def _sql_literal(value: object) -> str:
     return quote_literal(value) if isinstance(value, str) else str(value)
 
 
-def _build_database(tables: Tables, qualifier: str) -> Any:
+def _build_database(tables: Tables, path: list[str], qualifies: bool) -> Any:
     script = CatalogScript()
-    for oid, name in ((11, "pg_catalog"), (2200, "public"), (13_000, "information_schema")):
+    for oid, name in ((11, "pg_catalog"), (13_000, "information_schema")):
         script.add("pg_namespace", oid=oid, nspname=name, nspowner=10)
     script.add("pg_tablespace", oid=1663, spcname="pg_default", spcowner=10)
     script.add("pg_am", oid=2, amname="heap", amtype="t")
@@ -195,7 +203,9 @@ def _build_database(tables: Tables, qualifier: str) -> Any:
     script.add("pg_description", objoid=2200, classoid=CLASS_IDS["pg_namespace"], description="standard public schema")
     for name, oid in CLASS_IDS.items():
         script.add("pg_class", oid=oid, relname=name, relnamespace=11, **plain)
-    for table, row in catalog_rows.build_catalog_rows(tables, qualifier):
+        for spelling in name, f"pg_catalog.{name}":
+            script.add("spellings", spelled=oid, spelling=spelling, printed=name)
+    for table, row in catalog_rows.build_catalog_rows(tables, path, qualifies):
         script.add(table, **row)
     db = duckdb.connect(config=CLOSED | {"memory_limit": MEMORY})
     functions.register_functions(db)

@@ -6,7 +6,6 @@ Invariant: a table's object id stays the same while other tables come and go.
 from __future__ import annotations
 
 import itertools
-import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -25,20 +24,22 @@ from workers.engines.sql.parse.stored_expressions import (
     relation_name,
     string_constant_value,
 )
+from workers.engines.sql.pgwire.catalog_names import OWNER, CatalogNames, Row, quote_if_needed
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS
 from workers.engines.sql.pgwire.dialect import Tables
 from workers.engines.sql.schema.column_types import CHAR, INTERVAL, TIME_OF_DAY, canonical_text
+from workers.engines.sql.schema.namespaces import PUBLIC, name_in_schema
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences
 from workers.engines.sql.schema.table import (
     ALWAYS,
     BUCKETS,
     BY_DEFAULT,
     CASCADE,
-    DATABASE,
     ENUM,
     PLAIN_NUMERIC,
     PRIMARY,
     REFERENCE,
+    SCHEMA,
     SERIAL,
     SET_DEFAULT,
     SET_NULL,
@@ -53,29 +54,34 @@ from workers.engines.sql.values import types
 from workers.engines.sql.values.conversion import BOOLEANS, arrow_type
 from workers.engines.sql.values.result_types import DEFINITION
 
-Row = tuple[str, dict[str, Any]]  # the catalog's table, and the columns that are not empty
-
 FIRST_OID, OIDS_PER_TABLE, TABLE_IDS = 16_384, 2_048, 1 << 20
 SEQUENCE_OIDS = 1_024  # the offset of a table's sequences from its own object id
 INDEX_OIDS = 1_536  # that of its indexes
-PG_CLASS, PUBLIC, OWNER, HEAP = 1259, 2200, 10, 2  # PostgreSQL's object ids
+PG_CLASS, HEAP = 1259, 2  # PostgreSQL's object ids
 INDEX_METHOD_IDS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
 ACTION_CODES = {"": "a", "RESTRICT": "r", CASCADE: "c", SET_NULL: "n", SET_DEFAULT: "d"}
 HEADER_BYTES = 4  # PostgreSQL adds this to a type modifier
-RESERVED = re.compile(  # the reserved words that are common as names
-    "all|as|case|check|column|constraint|default|desc|end|from|group|in|limit|offset|on|order|select|table|to|user|where"
-)
 
 
-def build_catalog_rows(tables: Tables, qualifier: str = "") -> Iterator[Row]:
-    """Yields the catalog rows of all tables. `qualifier` prefixes names for a session without a search path."""
+def build_catalog_rows(tables: Tables, path: Sequence[str] = (PUBLIC,), qualifies: bool = False) -> Iterator[Row]:
+    """Yields the catalog rows of all tables, for a search path. qualifies: all names are printed with their schemas."""
     defined = {name: table_definition_from_schema(schema) for name, schema in tables.items()}
     oids = {name: table_oid(table, place) for place, (name, table) in enumerate(defined.items())}
+    schemas = {name[:-1]: oids[name] for name, table in defined.items() if table and table.kind == SCHEMA}
+    names = CatalogNames(schemas, path, qualifies, (name for one in defined.items() for name in _object_names(*one)))
+    yield from names.schema_rows()
     for one in column_sequences(filter(None, defined.values())):
         place = one.table.columns.index(one.column) + 1
         oids.setdefault(one.name.lower(), oids[one.table.name] + (SEQUENCE_OIDS + place) * one.table.is_table)
     for name in tables:
-        yield from _Relation(name, defined[name], oids, tables, qualifier).rows()
+        yield from _Relation(name, defined[name], oids, tables, names).rows()
+
+
+def _object_names(name: str, table: Table | None) -> list[str]:
+    if table is None:
+        return [name]
+    indexes = (name_in_schema(table.schema, index) for index in table.index_names)
+    return [name, *indexes, *(sequence.name for sequence in column_sequences([table]))]
 
 
 def table_oid(table: Table | None, place: int = 0) -> int:
@@ -91,13 +97,8 @@ def table_definition_from_schema(schema: pa.Schema) -> Table | None:
     return None if data is None else msgspec.msgpack.decode(data, type=Table)
 
 
-def _quote_if_needed(name: str) -> str:
-    is_plain = re.fullmatch(r"[a-z_][a-z0-9_]*", name) and not RESERVED.fullmatch(name)
-    return name if is_plain else '"' + name.replace('"', '""') + '"'
-
-
 def _column_list(names: Sequence[str]) -> str:
-    return f"({', '.join(map(_quote_if_needed, names))})"
+    return f"({', '.join(map(quote_if_needed, names))})"
 
 
 def _enclosed(expression: str) -> str | None:
@@ -127,23 +128,23 @@ def _type_and_modifier(field: pa.Field, column: Column | None) -> tuple[int, int
     return types.oid_of_field(field), -1
 
 
-def _nextval_expression(qualifier: str, sequence: str) -> str:
-    return f"nextval({quote_literal(qualifier + _quote_if_needed(sequence))}::regclass)"
+def _nextval_expression(names: CatalogNames, sequence: str) -> str:
+    return f"nextval({quote_literal(names.printed(sequence))}::regclass)"
 
 
-def _format_default(column: Column, oid: int, qualifier: str) -> str:
+def _format_default(column: Column, oid: int, names: CatalogNames) -> str:
     """A constant or a call of nextval as PostgreSQL prints it, since programs compare defaults with their models."""
     title = f"{types.BY_ARRAY[oid].title}[]" if column.is_array else types.BY_OID[oid].title
-    title = qualifier + _quote_if_needed(column.enum) if column.enum else title
+    title = names.printed(column.enum) if column.enum else title
     tree = parse_expression_tree(column.default)
     if nextval_sequence_name(column.default):
         return _nextval_expression(
-            qualifier, relation_name(constant_kind_and_text(find_nodes(tree, "A_Const")[0])[1] or "")
+            names, relation_name(constant_kind_and_text(find_nodes(tree, "A_Const")[0])[1] or "")
         )
     if column.enum and (label := string_constant_value(column.default)) is not None:
         return f"{quote_literal(label)}::{title}"
     if "A_Const" not in tree:
-        return column.default.upper() if "SQLValueFunction" in tree else column.default
+        return column.default.upper() if "SQLValueFunction" in tree else names.printed_expression(column.default)
     kind, text = constant_kind_and_text(tree["A_Const"])
     if text is None or oid == types.BOOL.oid:
         return "" if text is None else str(BOOLEANS[text.strip().lower()]).lower()
@@ -161,16 +162,19 @@ def _format_default(column: Column, oid: int, qualifier: str) -> str:
 class _Relation:
     """One table, sequence or enum. Its other objects have the ids after its own."""
 
-    def __init__(self, name: str, table: Table | None, oids: dict[str, int], tables: Tables, qualifier: str) -> None:
+    def __init__(
+        self, name: str, table: Table | None, oids: dict[str, int], tables: Tables, names: CatalogNames
+    ) -> None:
         self._name, self._schema, self._oids, self._tables = name, tables[name], oids, tables
-        self._qualifier = qualifier
+        self._names = names
+        self._schema_name, self._own_name = names.split(name)
         self._table = table or Table(name, 0, "", "", [])
         self._oid = oids[name]
         self._next_oids = itertools.count(self._oid + 1)
 
     def rows(self) -> Iterator[Row]:
         table = self._table
-        if table.kind == DATABASE:  # live_facts.py lists those
+        if table.is_namespace:
             return
         if not table.is_table:
             yield from self._enum_rows() if table.kind == ENUM else self._sequence_rows(self._oid, table.columns[0])
@@ -185,7 +189,7 @@ class _Relation:
         options = [f"prefix={table.prefix}", f"type={table.kind}"] if table.kind and not table.is_owned else None
         has = {"relhasindex": bool(indexes or table.recorded_indexes), "relchecks": len(table.checks)}
         has["relhastriggers"] = bool(table.foreign_keys or table.referrers)  # psql looks for foreign keys only then
-        yield _pg_class_row(
+        yield from self._names.class_rows(
             self._oid, self._name, "r", relnatts=len(self._schema), relam=HEAP, reloptions=options, **has
         )
         columns = {column.name: column for column in table.columns if table.is_owned}
@@ -198,9 +202,8 @@ class _Relation:
         for check in table.checks:
             named = referenced_columns(check.expression)
             used = [name for name in self._schema.names if name.lower() in named]
-            yield from self._constraint_rows(
-                check.name, "c", used, f"CHECK ({check.expression})", conbin=check.expression
-            )
+            text = self._names.printed_expression(check.expression)
+            yield from self._constraint_rows(check.name, "c", used, f"CHECK ({text})", conbin=text)
         for key in table.foreign_keys:
             yield from self._foreign_key(key)
 
@@ -209,33 +212,34 @@ class _Relation:
         row = {"attrelid": self._oid, "attname": field.name, "attnum": place, "atttypid": oid, "atttypmod": modifier}
         row |= {"attstorage": "p", "attislocal": True, "attlen": -1, "attstattarget": -1}
         if column is not None:
-            default = column.default and _format_default(column, oid, self._qualifier)
+            default = column.default and _format_default(column, oid, self._names)
             row["atttypid"] = self._oids.get(column.enum, oid)
             if column.has_sequence:
                 yield from self._sequence_rows(self._oid + SEQUENCE_OIDS + place, column, place)
             if column.generated == SERIAL:
-                default = _nextval_expression(self._qualifier, ColumnSequence(self._table, column).name)
-            if generated := _enclosed(column.expression):
+                default = _nextval_expression(self._names, ColumnSequence(self._table, column).name)
+            if generated := _enclosed(self._names.printed_expression(column.expression)):
                 default, row["attgenerated"] = generated, "s"
             if default:
-                yield from self._column_default(place, default)
+                own = {ColumnSequence(self._table, column).name.lower()} if column.generated == SERIAL else set()
+                yield from self._column_default(place, default, own or referenced_sequences(column.default))
             identity = {ALWAYS: "a", BY_DEFAULT: "d"}.get(column.generated, "")
             row |= {"attnotnull": column.not_null, "atthasdef": bool(default), "attidentity": identity}
         yield "pg_attribute", row
 
-    def _column_default(self, place: int, text: str) -> Iterator[Row]:
+    def _column_default(self, place: int, text: str, sequences: set[str]) -> Iterator[Row]:
         """Yields a default's row, and the dependencies by which pg_dump orders its statements."""
         oid = next(self._next_oids)
         yield "pg_attrdef", {"oid": oid, "adrelid": self._oid, "adnum": place, "adbin": text}
         row = {"classid": CLASS_IDS["pg_attrdef"], "objid": oid, "refclassid": PG_CLASS}
         yield "pg_depend", row | {"refobjid": self._oid, "refobjsubid": place, "deptype": "a"}
-        for name in referenced_sequences(text) & self._oids.keys():
+        for name in sequences & self._oids.keys():
             yield "pg_depend", row | {"refobjid": self._oids[name], "deptype": "n"}
 
     def _sequence_rows(self, oid: int, column: Column, place: int = 0) -> Iterator[Row]:
         """Yields a sequence's rows. `place` is the number of its owning column, or 0."""
         own = ColumnSequence(self._table, column)
-        yield _pg_class_row(oid, own.name, "S")
+        yield from self._names.class_rows(oid, own.name, "S")
         row = {"seqstart": own.start, "seqincrement": own.increment, "seqmin": own.least, "seqmax": own.most}
         yield (
             "pg_sequence",
@@ -245,19 +249,17 @@ class _Relation:
             owner = {"refclassid": PG_CLASS, "refobjid": self._oid, "refobjsubid": place}
             kind = "i" if column.generated in (ALWAYS, BY_DEFAULT) else "a"
             yield "pg_depend", {"classid": PG_CLASS, "objid": oid, "deptype": kind, **owner}
-            yield (
-                "serials",
-                {"serial_table": self._name, "serial_column": column.name, "serial_name": _quote_if_needed(own.name)},
-            )
+            serial = {"serial_column": column.name, "serial_name": self._names.qualified(own.name)}
+            for spelling in self._names.spellings(self._name):
+                yield "serials", serial | {"serial_table": spelling}
 
     def _enum_rows(self) -> Iterator[Row]:
-        row = {"oid": self._oid, "typname": self._name, "typnamespace": PUBLIC, "typowner": OWNER, "typlen": 4}
+        row = {"oid": self._oid, "typname": self._own_name, "typowner": OWNER, "typlen": 4}
+        row["typnamespace"] = self._names.schema_oids[self._schema_name]
         row |= {"typtype": "e", "typcategory": "E", "typisdefined": True, "typdelim": ",", "typtypmod": -1}
         yield "pg_type", row | {"typinput": "enum_in", "typoutput": "enum_out", "typstorage": "p"}
-        yield (
-            "titles",
-            {"titled": self._oid, "short_title": self._name, "title": self._qualifier + _quote_if_needed(self._name)},
-        )
+        yield "titles", {"titled": self._oid, "title": self._names.printed(self._name)}
+        yield from self._names.lookup_rows(self._oid, self._name, is_type=True)
         for place, label in enumerate(self._table.columns[0].labels, 1):
             yield (
                 "pg_enum",
@@ -267,17 +269,26 @@ class _Relation:
     def _index_rows(self, index: Index) -> Iterator[Row]:
         oid = self._oid + INDEX_OIDS + self._table.indexes.index(index)
         places = _column_numbers(self._schema, index.columns)
-        texts, names = [*map(_quote_if_needed, index.columns)], [*index.columns]
+        texts, names = [*map(quote_if_needed, index.columns)], [*index.columns]
         for at in index.lowered:
             names[at] = texts[at] = f"lower({texts[at]})"
             places[at] = 0
-        yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=INDEX_METHOD_IDS["btree"])
+        yield from self._names.class_rows(
+            oid,
+            name_in_schema(self._schema_name, index.name),
+            "i",
+            relnatts=len(places),
+            relam=INDEX_METHOD_IDS["btree"],
+        )
         row = self._pg_index_row(oid, places, len(places))
         row |= {"indisunique": index.is_unique, "indisprimary": index.purpose == PRIMARY, "indisvalid": index.is_ready}
-        row |= {"indexprs": ", ".join(texts[at] for at in index.lowered) or None, "indpred": _enclosed(index.condition)}
+        row |= {
+            "indexprs": ", ".join(texts[at] for at in index.lowered) or None,
+            "indpred": _enclosed(self._names.printed_expression(index.condition)),
+        }
         yield "pg_index", row | {"indoption": [one.descends + 2 * one.nulls_first for one in index.column_directions]}
-        create = f"CREATE {'UNIQUE ' * index.is_unique}INDEX {_quote_if_needed(index.name)}"
-        create += f" ON public.{_quote_if_needed(self._name)}"
+        create = f"CREATE {'UNIQUE ' * index.is_unique}INDEX {quote_if_needed(index.name)}"
+        create += f" ON {self._names.qualified(self._name)}"
         parts = zip(texts, index.column_directions, strict=True)
         create += f" USING btree ({', '.join(text + one.clause for text, one in parts)})"
         create += f" WITH (buckets='{index.buckets}')" * (index.buckets not in (0, BUCKETS))
@@ -294,14 +305,20 @@ class _Relation:
         places = [
             0 if text in computed else _column_numbers(self._schema, [index_part_name(text)])[0] for text in texts
         ]
-        yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=INDEX_METHOD_IDS[index.method])
-        condition = _enclosed(index.condition)
+        yield from self._names.class_rows(
+            oid,
+            name_in_schema(self._schema_name, index.name),
+            "i",
+            relnatts=len(places),
+            relam=INDEX_METHOD_IDS[index.method],
+        )
+        condition = _enclosed(self._names.printed_expression(index.condition))
         row = self._pg_index_row(oid, places, len(index.parts)) | {"indisvalid": True}
         yield (
             "pg_index",
             row | {"indexprs": ", ".join(computed) or None, "indpred": condition},
         )
-        create = f"CREATE INDEX {_quote_if_needed(index.name)} ON public.{_quote_if_needed(self._name)}"
+        create = f"CREATE INDEX {quote_if_needed(index.name)} ON {self._names.qualified(self._name)}"
         create += f" USING {index.method} ({', '.join(' '.join(part).strip() for part in index.parts)})"
         create += f" INCLUDE ({', '.join(index.included)})" * bool(index.included)
         yield "definitions", {"defined": oid, "texts": [create + f" WHERE {condition}" * bool(index.condition), *texts]}
@@ -313,7 +330,7 @@ class _Relation:
         return row | dict.fromkeys(("indimmediate", "indisready", "indislive"), True)
 
     def _foreign_key(self, key: ForeignKey) -> Iterator[Row]:
-        parent = self._qualifier + _quote_if_needed(key.parent)
+        parent = self._names.printed(key.parent)
         text = f"FOREIGN KEY {_column_list(key.columns)} REFERENCES {parent}{_column_list(key.parent_columns)}"
         update, delete = (
             key.on_update or "RESTRICT" * key.restricts_update,
@@ -336,14 +353,10 @@ class _Relation:
 
     def _constraint_rows(self, name: str, kind: str, columns: Sequence[str], text: str, **more: Any) -> Iterator[Row]:
         oid = next(self._next_oids)
-        row = {"oid": oid, "conname": name, "connamespace": PUBLIC, "contype": kind, "conrelid": self._oid}
+        row = {"oid": oid, "conname": name, "contype": kind, "conrelid": self._oid}
+        row["connamespace"] = self._names.schema_oids[self._schema_name]
         is_valid = all(index.is_ready for index in self._table.indexes if index.name == name)
         is_valid &= name not in self._table.unvalidated_constraints
         row |= {"convalidated": is_valid, "conislocal": True, "conkey": _column_numbers(self._schema, columns)}
         yield "pg_constraint", row | more
         yield "definitions", {"defined": oid, "texts": [text if is_valid else f"{text} NOT VALID"]}
-
-
-def _pg_class_row(oid: int, name: str, kind: str, **more: Any) -> Row:
-    row = {"oid": oid, "relname": name, "relnamespace": PUBLIC, "relkind": kind, "relpersistence": "p"}
-    return "pg_class", row | {"relowner": OWNER, "relreplident": "d", "reltuples": -1} | more

@@ -107,6 +107,7 @@ io_counts heap_blks_read:l heap_blks_hit:l idx_blks_read:l idx_blks_hit:l toast_
 HELPERS = """
 titles titled:o short_title title
 definitions defined:o texts:a
+spellings spelled:o spelling printed stored_name spells_type:b
 serials serial_table serial_column serial_name
 zones zone_name
 """
@@ -150,28 +151,30 @@ pg.pg_roles AS SELECT * FROM pg.pg_authid;
 pg.pg_user AS SELECT rolname AS usename, oid AS usesysid, false AS usecreatedb, false AS usesuper, false AS userepl,
   false AS usebypassrls, rolpassword AS passwd, rolvaliduntil AS valuntil, rolconfig AS useconfig FROM pg.pg_authid;
 pg.pg_group AS SELECT '' AS groname, 0 AS grosysid, CAST([] AS BIGINT[]) AS grolist WHERE false;
-pg.pg_tables AS SELECT 'public' AS schemaname, relname AS tablename, getvariable('user') AS tableowner, CAST(NULL AS
+pg.user_classes AS SELECT c.*, nspname AS schemaname FROM pg.pg_class c JOIN pg.pg_namespace n ON n.oid = relnamespace
+  WHERE relnamespace <> 11;
+pg.pg_tables AS SELECT schemaname, relname AS tablename, getvariable('user') AS tableowner, CAST(NULL AS
   VARCHAR) AS tablespace, relhasindex AS hasindexes, false AS hasrules, false AS hastriggers, false AS rowsecurity
-  FROM pg.pg_class WHERE relnamespace = 2200 AND relkind = 'r';
-pg.user_tables AS SELECT oid AS relid, 'public' AS schemaname, relname FROM pg.pg_class WHERE relnamespace = 2200 AND
-  relkind = 'r';
+  FROM pg.user_classes WHERE relkind = 'r';
+pg.user_tables AS SELECT oid AS relid, schemaname, relname FROM pg.user_classes WHERE relkind = 'r';
 pg.pg_statio_all_tables AS SELECT * FROM pg.user_tables LEFT JOIN pg.io_counts ON true;
 pg.pg_statio_user_tables AS SELECT * FROM pg.pg_statio_all_tables;
 pg.pg_stat_all_tables AS SELECT * FROM pg.user_tables LEFT JOIN pg.table_counts ON true;
 pg.pg_stat_user_tables AS SELECT * FROM pg.pg_stat_all_tables;
-pg.pg_sequences AS SELECT 'public' AS schemaname, relname AS sequencename, getvariable('user') AS sequenceowner,
+pg.pg_sequences AS SELECT schemaname, relname AS sequencename, getvariable('user') AS sequenceowner,
   type_name(seqtypid) AS data_type, seqstart AS start_value, seqmin AS min_value, seqmax AS max_value, seqincrement AS
-  increment_by, seqcycle AS cycle, seqcache AS cache_size FROM pg.pg_sequence JOIN pg.pg_class ON oid = seqrelid;
+  increment_by, seqcycle AS cycle, seqcache AS cache_size FROM pg.pg_sequence JOIN pg.user_classes ON oid = seqrelid;
 info.sequences AS SELECT getvariable('database') AS sequence_catalog, schemaname AS sequence_schema, sequencename AS
   sequence_name, data_type, start_value::VARCHAR AS start_value, min_value::VARCHAR AS minimum_value,
   max_value::VARCHAR AS maximum_value, increment_by::VARCHAR AS increment, 'NO' AS cycle_option FROM pg.pg_sequences
-  WHERE sequencename NOT IN (SELECT relname FROM pg.pg_depend JOIN pg.pg_class ON oid = objid WHERE deptype = 'i');
-pg.pg_indexes AS SELECT 'public' AS schemaname, t.relname AS tablename, i.relname AS indexname, CAST(NULL AS VARCHAR)
+  ANTI JOIN (SELECT schemaname, relname AS sequencename FROM pg.pg_depend JOIN pg.user_classes ON oid = objid
+  WHERE deptype = 'i') USING (schemaname, sequencename);
+pg.pg_indexes AS SELECT schemaname, t.relname AS tablename, i.relname AS indexname, CAST(NULL AS VARCHAR)
   AS tablespace, pg_get_indexdef(indexrelid) AS indexdef FROM pg.pg_index JOIN pg.pg_class i ON i.oid = indexrelid
-  JOIN pg.pg_class t ON t.oid = indrelid;
-pg.constraints AS SELECT getvariable('database') AS constraint_catalog, 'public' AS constraint_schema, conname AS
-  constraint_name, getvariable('database') AS table_catalog, 'public' AS table_schema, relname AS table_name, c.*
-  FROM pg.pg_constraint c JOIN pg.pg_class t ON t.oid = conrelid;
+  JOIN pg.user_classes t ON t.oid = indrelid;
+pg.constraints AS SELECT getvariable('database') AS constraint_catalog, schemaname AS constraint_schema, conname AS
+  constraint_name, getvariable('database') AS table_catalog, schemaname AS table_schema, relname AS table_name, c.*
+  FROM pg.pg_constraint c JOIN pg.user_classes t ON t.oid = conrelid;
 info.table_constraints AS SELECT COLUMNS('^(constraint|table)_'), CASE contype WHEN 'p' THEN 'PRIMARY KEY' WHEN 'u'
   THEN 'UNIQUE' WHEN 'f' THEN 'FOREIGN KEY' ELSE 'CHECK' END AS constraint_type, if(condeferrable, 'YES', 'NO') AS
   is_deferrable, if(condeferred, 'YES', 'NO') AS initially_deferred, 'YES' AS enforced, CASE contype WHEN 'u' THEN
@@ -179,11 +182,13 @@ info.table_constraints AS SELECT COLUMNS('^(constraint|table)_'), CASE contype W
 info.key_column_usage AS SELECT COLUMNS('^(constraint|table)_'), attname AS column_name, list_position(conkey, attnum)
   AS ordinal_position, CASE contype WHEN 'f' THEN list_position(conkey, attnum) END AS position_in_unique_constraint
   FROM pg.constraints JOIN pg.pg_attribute ON attrelid = conrelid AND contains(conkey, attnum) WHERE contype <> 'c';
-info.constraint_column_usage AS SELECT table_catalog, table_schema, relname AS table_name, attname AS column_name,
-  COLUMNS('^constraint_') FROM pg.constraints JOIN pg.pg_class t ON t.oid = if(contype = 'f', confrelid, conrelid)
+info.constraint_column_usage AS SELECT table_catalog, schemaname AS table_schema, relname AS table_name, attname AS
+  column_name, COLUMNS('^constraint_') FROM pg.constraints
+  JOIN pg.user_classes t ON t.oid = if(contype = 'f', confrelid, conrelid)
   JOIN pg.pg_attribute ON attrelid = t.oid AND contains(if(contype = 'f', confkey, conkey), attnum);
 info.referential_constraints AS SELECT COLUMNS('^constraint_'), table_catalog AS unique_constraint_catalog,
-  table_schema AS unique_constraint_schema, (SELECT min(u.conname) FROM pg.pg_constraint u WHERE u.conrelid =
+  (SELECT min(schemaname) FROM pg.user_classes p WHERE p.oid = c.confrelid) AS unique_constraint_schema,
+  (SELECT min(u.conname) FROM pg.pg_constraint u WHERE u.conrelid =
   c.confrelid AND u.conkey = c.confkey AND u.contype IN ('p', 'u')) AS unique_constraint_name, 'NONE' AS match_option,
   action_name(confupdtype) AS update_rule, action_name(confdeltype) AS
   delete_rule FROM pg.constraints c WHERE contype = 'f';
@@ -195,12 +200,12 @@ info.schemata AS SELECT getvariable('database') AS catalog_name, nspname AS sche
   schema_owner, CAST(NULL AS VARCHAR) AS default_character_set_catalog, CAST(NULL AS VARCHAR) AS
   default_character_set_schema, CAST(NULL AS VARCHAR) AS default_character_set_name, CAST(NULL AS VARCHAR) AS
   sql_path FROM pg.pg_namespace;
-info.tables AS SELECT getvariable('database') AS table_catalog, 'public' AS table_schema, relname AS table_name,
+info.tables AS SELECT getvariable('database') AS table_catalog, schemaname AS table_schema, relname AS table_name,
   'BASE TABLE' AS table_type, CAST(NULL AS VARCHAR) AS self_referencing_column_name, CAST(NULL AS VARCHAR) AS
   reference_generation, CAST(NULL AS VARCHAR) AS user_defined_type_catalog, CAST(NULL AS VARCHAR) AS
   user_defined_type_schema, CAST(NULL AS VARCHAR) AS user_defined_type_name, 'NO' AS is_insertable_into, 'NO' AS
-  is_typed, CAST(NULL AS VARCHAR) AS commit_action FROM pg.pg_class WHERE relnamespace = 2200 AND relkind = 'r';
-info.columns AS SELECT getvariable('database') AS table_catalog, 'public' AS table_schema, relname AS table_name,
+  is_typed, CAST(NULL AS VARCHAR) AS commit_action FROM pg.user_classes WHERE relkind = 'r';
+info.columns AS SELECT getvariable('database') AS table_catalog, schemaname AS table_schema, relname AS table_name,
   attname AS column_name, attnum AS ordinal_position, if(attgenerated = '', adbin, NULL) AS column_default,
   if(attnotnull, 'NO', 'YES') AS is_nullable,
   CASE WHEN typelem > 0 THEN 'ARRAY' WHEN typtype = 'e' THEN 'USER-DEFINED' ELSE title END AS data_type,
@@ -217,7 +222,7 @@ info.columns AS SELECT getvariable('database') AS table_catalog, 'public' AS tab
   NULL::VARCHAR AS character_set_schema, NULL::VARCHAR AS character_set_name, NULL::VARCHAR AS collation_catalog,
   NULL::VARCHAR AS collation_schema, NULL::VARCHAR AS collation_name, NULL::VARCHAR AS domain_catalog,
   NULL::VARCHAR AS domain_schema, NULL::VARCHAR AS domain_name, getvariable('database') AS udt_catalog,
-  if(typtype = 'e', 'public', 'pg_catalog') AS udt_schema, typname AS udt_name, NULL::VARCHAR AS scope_catalog,
+  nspname AS udt_schema, typname AS udt_name, NULL::VARCHAR AS scope_catalog,
   NULL::VARCHAR AS scope_schema, NULL::VARCHAR AS scope_name, NULL::INTEGER AS maximum_cardinality,
   attnum::VARCHAR AS dtd_identifier, 'NO' AS is_self_referencing, if(attidentity = '', 'NO', 'YES') AS is_identity,
   CASE attidentity WHEN 'a' THEN 'ALWAYS' WHEN 'd' THEN 'BY DEFAULT' END AS identity_generation,
@@ -226,13 +231,14 @@ info.columns AS SELECT getvariable('database') AS table_catalog, 'public' AS tab
   if(attgenerated = '', 'NEVER', 'ALWAYS') AS is_generated,
   if(attgenerated = '', NULL, adbin) AS generation_expression,
   if(contains(reloptions, 'type=series'), 'NO', 'YES') AS is_updatable
-  FROM pg.pg_attribute JOIN pg.pg_class c ON attrelid = c.oid JOIN pg.pg_type t ON t.oid = atttypid
+  FROM pg.pg_attribute JOIN pg.user_classes c ON attrelid = c.oid JOIN pg.pg_type t ON t.oid = atttypid
+  JOIN pg.pg_namespace n ON n.oid = typnamespace
   JOIN pg.titles ON titled = atttypid LEFT JOIN pg.pg_attrdef ON adrelid = attrelid AND adnum = attnum
   LEFT JOIN pg.pg_depend ON refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
   LEFT JOIN pg.pg_sequence ON seqrelid = objid ORDER BY attrelid, attnum;
 info.table_privileges AS SELECT getvariable('user') AS grantor, getvariable('user') AS grantee, table_catalog,
   table_schema, table_name, unnest(privileges_on(oid)) AS privilege_type, 'NO' AS is_grantable, 'YES' AS with_hierarchy
-  FROM info.tables JOIN pg.pg_class ON relname = table_name AND relnamespace = 2200 AND relkind = 'r';
+  FROM info.tables JOIN pg.user_classes ON relname = table_name AND schemaname = table_schema;
 info.role_table_grants AS SELECT * FROM info.table_privileges
 """
 
@@ -240,6 +246,9 @@ MACROS = """
 last_name(x) AS CASE WHEN lower(trim(regexp_extract(x::VARCHAR, '("[^"]*"|[^."]+)[.](("[^"]*")+|[^."]+)$', 1), '" '))
   IN ('', 'public', 'pg_catalog', 'information_schema')
   THEN lower(replace(trim(regexp_extract(x::VARCHAR, '("[^"]*")+$|[^."]+$'), '"'), '""', '"')) END;
+parse_ident(x) AS list_transform(regexp_extract_all(x, '"(?:[^"]|"")*"|[^[:space:]."]+'),
+  lambda part: CASE WHEN part[1] = '"' THEN replace(part[2:-2], '""', '"') ELSE lower(part) END);
+full_name(x) AS lower(array_to_string(parse_ident(x::VARCHAR), '.'));
 action_name(x) AS CASE x WHEN 'r' THEN 'RESTRICT' WHEN 'c' THEN 'CASCADE' WHEN 'n' THEN 'SET NULL' WHEN 'd' THEN
   'SET DEFAULT' ELSE 'NO ACTION' END;
 version() AS 'PostgreSQL 15.0 (nodedb-node)';
@@ -249,9 +258,11 @@ current_user() AS getvariable('user');
 session_user() AS getvariable('user');
 user() AS getvariable('user');
 current_role() AS getvariable('user');
-current_schema() AS 'public';
-current_schemas(x) AS CASE WHEN x THEN ['pg_catalog', 'public'] ELSE ['public'] END;
-setting_of(x) AS CASE lower(x) WHEN 'search_path' THEN 'public' WHEN 'timezone' THEN getvariable('zone') ELSE
+current_schemas(x) AS list_concat(CASE WHEN x THEN ['pg_catalog'] ELSE [] END,
+  from_json(getvariable('schemas')::VARCHAR, '["VARCHAR"]'));
+first_schema() AS json_extract_string(getvariable('schemas')::VARCHAR, '/0');
+current_schema() AS first_schema();
+setting_of(x) AS CASE lower(x) WHEN 'timezone' THEN getvariable('zone') ELSE
   coalesce(json_extract_string(getvariable('settings'), '/' || lower(x)), CASE lower(x) WHEN 'jit' THEN 'off' END) END;
 required_setting(x) AS CASE WHEN x IS NULL OR setting_of(x) IS NOT NULL THEN setting_of(x) ELSE
   error('SQLSTATE 42704: unrecognized configuration parameter "' || x || '"') END;
@@ -260,8 +271,8 @@ current_setting(x) AS required_setting(x), (x, missing) AS CASE WHEN missing THE
 set_config(name, value, local) AS CASE WHEN lower(name) = 'jit' OR value = setting_of(name) THEN value ELSE
   error('use SET to change ' || name) END;
 pg_get_userbyid(x) AS getvariable('user');
-pg_table_is_visible(x) AS true;
-pg_type_is_visible(x) AS true;
+pg_table_is_visible(x) AS NOT list_contains(shadowed(), x::UINTEGER);
+pg_type_is_visible(x) AS pg_table_is_visible(x);
 pg_function_is_visible(x) AS true;
 pg_collation_is_visible(x) AS true;
 pg_opclass_is_visible(x) AS true;
@@ -285,8 +296,8 @@ pg_get_function_identity_arguments(a) AS CAST(NULL AS VARCHAR);
 pg_get_triggerdef(a) AS CAST(NULL AS VARCHAR), (a, b) AS CAST(NULL AS VARCHAR);
 pg_get_ruledef(a) AS CAST(NULL AS VARCHAR), (a, b) AS CAST(NULL AS VARCHAR);
 pg_get_statisticsobjdef_columns(x) AS CAST(NULL AS VARCHAR);
-pg_get_serial_sequence(a, b) AS (SELECT 'public.' || min(serial_name) FROM pg.serials WHERE serial_column = b AND
-  lower(serial_table) = last_name(a));
+pg_get_serial_sequence(a, b) AS (SELECT min(serial_name) FROM pg.serials WHERE serial_column = b AND
+  serial_table = full_name(a));
 acldefault(kind, owner) AS CAST(NULL AS VARCHAR[]);
 pg_options_to_table(x) AS TABLE SELECT split_part(one, '=', 1) AS option_name, one[strpos(one, '=') + 1:] AS
   option_value FROM unnest(x) options(one);
@@ -310,8 +321,6 @@ inet_client_port() AS fact('connection', 'client_port')::INTEGER;
 txid_current() AS getvariable('transaction_id')::BIGINT;
 array_lower(a, n) AS CASE WHEN len(a) > 0 THEN 1 END;
 array_upper(a, n) AS CASE WHEN len(a) > 0 THEN len(a) END;
-parse_ident(x) AS list_transform(regexp_extract_all(x, '"(?:[^"]|"")*"|[^[:space:]."]+'),
-  lambda part: CASE WHEN part[1] = '"' THEN replace(part[2:-2], '""', '"') ELSE lower(part) END);
 _pg_expandarray(a) AS unnest(list_transform(a, lambda value, place: {'x': value, 'n': place}));
 pg_get_keywords() AS TABLE SELECT keyword_name AS word, upper(keyword_category[1]) AS catcode, keyword_category AS
   catdesc FROM duckdb_keywords();
@@ -319,19 +328,19 @@ quote_ident(x) AS CASE WHEN regexp_full_match(x, '[a-z_][a-z0-9_$]*') THEN x ELS
   '"' END;
 quote_literal(x) AS CASE WHEN contains(x, chr(92)) THEN 'E''' ELSE '''' END ||
   replace(replace(x, '''', ''''''), chr(92), chr(92) || chr(92)) || '''';
-regclass(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(_id) FROM (SELECT oid, relname FROM pg.pg_class)
-  _(_id, _name) WHERE lower(_name) = last_name(x)));
-class_name(x) AS coalesce((SELECT min(quote_ident(_name)) FROM (SELECT oid, relname FROM pg.pg_class) _(_id, _name)
-  WHERE _id = x), x::VARCHAR);
+regclass(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(spelled) FROM pg.spellings
+  WHERE spelling = full_name(x) AND NOT spells_type));
+class_name(x) AS coalesce((SELECT min(printed) FROM pg.spellings WHERE spelled = x), x::VARCHAR);
 regtype(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(titled) FROM pg.titles
-  WHERE last_name(x) IN (title, lower(short_title))));
+  WHERE last_name(x) IN (title, lower(short_title)) AND titled < 16384), (SELECT min(spelled) FROM pg.spellings
+  WHERE spelling = full_name(x) AND spells_type));
 type_name(x) AS coalesce((SELECT min(title) FROM pg.titles WHERE titled = x), x::VARCHAR);
 regnamespace(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(_id) FROM pg.pg_namespace _(_id, _name)
-  WHERE _name = last_name(x)));
+  WHERE lower(_name) = full_name(x)));
 namespace_name(x) AS coalesce((SELECT min(_name) FROM pg.pg_namespace _(_id, _name) WHERE _id = x), x::VARCHAR);
 stored_bytes(x, of_rows, of_indexes) AS (SELECT max(coalesce(own_bytes * of_rows + indexes_bytes * of_indexes, 0)) FROM
-  (SELECT oid, relname FROM pg.pg_class) _(_id, _name) LEFT JOIN pg.sizes ON sized = _name
-  WHERE _id = TRY_CAST(x AS UINTEGER) OR lower(_name) = last_name(x))::BIGINT;
+  pg.spellings LEFT JOIN pg.sizes ON sized = stored_name
+  WHERE spelled = TRY_CAST(x AS UINTEGER) OR spelling = full_name(x))::BIGINT;
 pg_total_relation_size(x) AS stored_bytes(x, 1, 1);
 pg_relation_size(x) AS stored_bytes(x, 1, 0), (x, fork) AS stored_bytes(x, 1, 0) * (fork = 'main')::INTEGER;
 pg_table_size(x) AS stored_bytes(x, 1, 0);
@@ -351,7 +360,8 @@ has_column_privilege(a, c, b) AS has_privilege_on(a, b), (u, a, c, b) AS for_rol
 has_any_column_privilege(a, b) AS has_privilege_on(a, b), (u, a, b) AS for_role(u, has_privilege_on(a, b));
 may_use_sequence(x, wanted) AS has_privilege_on(x, replace(upper(wanted), 'USAGE', 'INSERT'));
 has_sequence_privilege(a, b) AS may_use_sequence(a, b), (u, a, b) AS for_role(u, may_use_sequence(a, b));
-may_use_schema(x, wanted) AS includes_privilege(CASE WHEN last_name(x) IN ('public', '2200') AND
+may_use_schema(x, wanted) AS includes_privilege(CASE WHEN
+  full_name(x) NOT IN ('pg_catalog', '11', 'information_schema', '13000') AND
   getvariable('may_create')::BOOLEAN THEN ['USAGE', 'CREATE'] ELSE ['USAGE'] END, wanted);
 has_schema_privilege(a, b) AS may_use_schema(a, b), (u, a, b) AS for_role(u, may_use_schema(a, b));
 has_database_privilege(a, b) AS includes_privilege(['CONNECT'], b), (u, a, b) AS for_role(u,

@@ -33,7 +33,7 @@ SCALAR_SOURCES = {"string_to_array", *(name for name, gives_rows in FUNCTIONS.it
 TYPES = {"oid": "uinteger", "name": "text", "char": "text", "xid": "text"}
 NAME_OF = {"regclass": "class_name", "regtype": "type_name", "regnamespace": "namespace_name"}
 VARIABLES = dict.fromkeys(("current_user", "session_user", "current_role", "user"), "user")
-VARIABLES |= {"current_catalog": "database", "current_schema": "schema"}
+VARIABLES |= {"current_catalog": "database"}
 Tables = dict[str, pa.Schema]
 
 
@@ -174,7 +174,7 @@ def _printed_expressions(tree: Tree) -> list[Any]:
 def _original_column_name(value: Tree) -> str:
     """The name of a selected expression, if its translation has another."""
     match value:
-        case {"SQLValueFunction": fields} if _value_function_name(fields) in VARIABLES:
+        case {"SQLValueFunction": fields} if _value_function_name(fields) in (*VARIABLES, "current_schema"):
             return _value_function_name(fields)
         case {"TypeCast": cast} if _cast_type_name(cast) in NAME_OF:
             return (
@@ -213,6 +213,8 @@ def _rewrite_node(node: Tree, is_shown: bool) -> Tree | None:
                 return _call_node(LIKE[name_parts(sign)[-1]], text, *pattern)
         case {"CollateClause": {"arg": dict(value), "collname": parts}} if name_parts(parts)[-1] in ("default", "C"):
             return value
+        case {"SQLValueFunction": {"op": "SVFOP_CURRENT_SCHEMA"}}:
+            return _call_node("first_schema")
         case {"SQLValueFunction": fields} if variable := VARIABLES.get(_value_function_name(fields)):
             return _call_node("getvariable", {"A_Const": {"sval": {"sval": variable}}})
         case {"A_Indirection": {"arg": {"ColumnRef": column}, "indirection": [{"A_Indices": index}]}}:

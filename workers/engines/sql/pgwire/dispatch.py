@@ -65,6 +65,7 @@ class Dispatcher:
         self.session.is_read_write = not settings.read_only
         self.session.snapshot_use = settings.snapshot_use
         self.session.locks.timeout_ms = settings.lock_timeout_ms
+        self.session.search_path = settings.search_path
         self.session.uses_indexes = settings.uses_indexes
         self.session.skips_foreign_keys = settings.skips_foreign_keys
 
@@ -176,7 +177,7 @@ class Dispatcher:
 
     async def copied_columns(self, table: str) -> list[str]:
         """The table's other columns, if it has generated ones."""
-        table = table.lower()
+        table = (await self.session.resolve_table_name(table)).lower()
         tables = await self.session.tables(frozenset([table])) or await self.session.tables()
         stored = ((schema.metadata or {}).get(DEFINITION) for name, schema in tables.items() if name.lower() == table)
         columns = [column for data in stored if data for column in msgpack.decode(data, type=Table).columns]
@@ -188,7 +189,7 @@ class Dispatcher:
             text = query.text
         elif (advisory := AdvisoryQuery(text)).calls:
             text = advisory.with_typed_keys()
-        text = SignalQuery(text).text
+        text = await self.session.resolve_text(SignalQuery(text).text)
         # Only the list of all tables is sure to have one that another node has just created.
         tables = await self.session.tables(identifiers_in_text(text)) or await self.session.tables()
         return await asyncio.to_thread(infer_types, text, count, tables)
@@ -213,7 +214,7 @@ class Dispatcher:
             return None, {}
         # Even an empty list checks the right to use SQL.
         tables = await self.session.tables(None if needs_definitions(parse(text)) else frozenset())
-        return as_catalog_query(text, tables), tables
+        return as_catalog_query(await self.session.resolve_text(text) if tables else text, tables), tables
 
     async def _query_catalog(
         self,

@@ -13,7 +13,7 @@ from typing import Any
 
 from workers.engines.sql.locks.listing import blockers_by_waiter
 from workers.engines.sql.locks.table import ListedLock, Owner, Strength
-from workers.engines.sql.pgwire.catalog_rows import OWNER
+from workers.engines.sql.pgwire.catalog_names import OWNER
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.wire import SessionInfo, SessionListing
 

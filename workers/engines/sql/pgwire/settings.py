@@ -29,6 +29,7 @@ from workers.engines.sql.session.known_settings import (
     ROLE_SETTINGS,
     UNIT_MS,
     is_neutral,
+    search_path,
     validate_setting,
 )
 from workers.engines.sql.session.state import SnapshotUse
@@ -93,6 +94,7 @@ class SessionSettings:
         now = self._now
         self._missing_formats = [name for name, form in FORMATS.items() if now[name] not in form.supported]
         self.dialect = _dialect(now["timezone"], tuple(FORMATS[name].family for name in self._missing_formats))
+        self.search_path = search_path(now["search_path"], self._user)
         self.application_name = now["application_name"]
         self.timeout_ms = self.duration_ms("statement_timeout")  # 0 stands for the node's limit
         self.lock_timeout_ms = self.duration_ms("lock_timeout")
@@ -288,7 +290,7 @@ class SessionSettings:
                     self.put(mode if name == "TRANSACTION" else f"default_{mode}", given, local)
                 return local or name == "TRANSACTION"
             case "VAR_SET_VALUE":
-                self.put(name, ", ".join(_setting_text(one, len(values) > 1) for one in values), local)
+                self.put(name, ", ".join(_setting_text(one, name == "search_path") for one in values), local)
             case "VAR_SET_DEFAULT" | "VAR_RESET" | "VAR_RESET_ALL":
                 self.reset(name, local)
             case _:
@@ -319,12 +321,12 @@ def _parse_startup_options(text: str) -> dict[str, str]:
     return {name.replace("-", "_"): value for name, equals, value in pairs if equals}
 
 
-def _setting_text(node: Tree, is_listed: bool = False) -> str:
-    """In a list, a name such as "$user" keeps its quotes."""
+def _setting_text(node: Tree, is_name: bool = False) -> str:
+    """A name such as "$user" keeps its quotes."""
     if "TypeCast" in node:  # SET TIME ZONE INTERVAL, which counts eastward, unlike a zone's name
         clock = _setting_text(node["TypeCast"]["arg"])
         return "GMT" + ("+" if clock[:1] == "-" else "-") + clock.lstrip("+-")
     if "A_Const" not in node:
         raise SqlError("42601", "SET cannot have parameters", "use set_config()")
     text = constant_kind_and_text(node["A_Const"])[1] or ""
-    return quote_identifier(text) if is_listed and not text.isidentifier() else text
+    return quote_identifier(text) if is_name and not (text.isidentifier() and text == text.lower()) else text

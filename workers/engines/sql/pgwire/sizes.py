@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from workers.engines.sql.schema.namespaces import name_in_schema
 from workers.engines.sql.schema.owned_keys import bucket_keys, index_prefix
 from workers.engines.sql.schema.table import Command, Table
 
@@ -43,7 +44,7 @@ async def measure_tables(tables: Collection[Table], call: Call) -> Sizes:
         for index in table.indexes:
             size = await _size_of_keys([*map(str.encode, bucket_keys(table, index.number, index.buckets))], call)
             size += sizes[index_prefix(table, index.number)] if index.number else 0
-            relations.append({"sized": index.name, "own_bytes": size, "indexes_bytes": 0})
+            relations.append({"sized": name_in_schema(table.schema, index.name), "own_bytes": size, "indexes_bytes": 0})
             indexes_bytes += size
         relations.append({"sized": table.name, "own_bytes": sizes[table.prefix], "indexes_bytes": indexes_bytes})
         database_bytes += indexes_bytes

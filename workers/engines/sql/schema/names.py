@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.schema.table import Table
+from workers.engines.sql.schema.table import DATABASE, ENUM, SCHEMA, Table
 
 
 def spelling_hint(name: str, known: Iterable[str]) -> str:
@@ -22,6 +22,13 @@ def name_taken_error(code: str, noun: str, name: str, taken: str) -> SqlError:
     if name == taken:
         return SqlError(code, f'{noun} "{name}" already exists')
     return SqlError(code, f'{noun} "{taken}" already exists, and "{name}" differs from it only in case')
+
+
+def definition_exists_error(kind: str, name: str, taken: str) -> SqlError:
+    """For a new definition of this kind."""
+    if kind in (DATABASE, SCHEMA):
+        return name_taken_error("42P04" if kind == DATABASE else "42P06", kind, name[:-1], taken[:-1])
+    return name_taken_error(*("42710", "type") if kind == ENUM else ("42P07", "relation"), name, taken)
 
 
 def check_target_names(table: Table, name: str, columns: Iterable[str] = ()) -> None:

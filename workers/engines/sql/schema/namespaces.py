@@ -13,8 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from msgspec import Struct
+
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.schema.table import DATABASE, Table
+from workers.engines.sql.schema.sequences import column_sequences
+from workers.engines.sql.schema.table import DATABASE, ENUM, NAME_BYTES_MAX, SCHEMA, Table
 
 MAIN_DATABASE = "nodedb"
 MAIN_NAMES = (MAIN_DATABASE, "postgres", "default")  # libpq sends the user's name if it has none for the database
@@ -32,6 +35,24 @@ def schema_entry_name(schema: str) -> str:
 def name_in_schema(schema: str, name: str) -> str:
     """The name by which a session knows a table, a sequence or a type."""
     return name if schema in ("", PUBLIC) else f"{schema}.{name}"
+
+
+def name_beside(table: Table, name: str) -> str:
+    """The name of an object in the table's schema, which may be given with or without it. Raises SqlError."""
+    if table.schema and not name.startswith(schema_entry_name(table.schema)):
+        check_name_length(name := name_in_schema(table.schema, name))
+    return name
+
+
+def check_name_length(name: str) -> None:
+    if len(name.encode()) > NAME_BYTES_MAX:
+        raise SqlError("42622", f'"{name}" is too long: with its schema, a name can have {NAME_BYTES_MAX} bytes')
+
+
+def split_name(name: str, schemas: Collection[str]) -> tuple[str, str]:
+    """The schema of what a session knows by this name, and its name there."""
+    schema, dot, own = name.partition(".")
+    return (schema, own) if dot and schema in schemas else (PUBLIC, name)
 
 
 def created_databases(tables: Iterable[Table]) -> dict[str, Table]:
@@ -73,3 +94,33 @@ def check_namespaces(changed: Table, others: Collection[Table]) -> None:
 
 def _has_prefix(table: Table, prefix: str) -> bool:
     return (name := table.catalog_name.lower()) != prefix and name.startswith(prefix)
+
+
+class NameDirectory(Struct, frozen=True):
+    """The names of one database, whoever may read their objects. Without schemas it is empty."""
+
+    schemas: frozenset[str] = frozenset()  # except public
+    relations: frozenset[str] = frozenset()  # tables, sequences and indexes, with their schemas and in lower case
+    types: frozenset[str] = frozenset()  # likewise
+    blocks: frozenset[int] = frozenset()  # other transactions that create or drop a schema
+
+    def existing_schemas(self, path: Iterable[str]) -> list[str]:
+        return [schema for schema in path if schema == PUBLIC or schema in self.schemas]
+
+
+def name_directory(tables: Iterable[Table], database: str, is_complete: bool = False) -> NameDirectory:
+    """is_complete: it has the names even without schemas, for a search path that lacks public."""
+    own = [table for table in tables if table.database == database and not table.is_dropped]
+    if not (schemas := frozenset(table.name[:-1] for table in own if table.kind == SCHEMA)) and not is_complete:
+        return NameDirectory()
+    relations = [table.name for table in own if table.kind != ENUM]
+    relations += [sequence.name for sequence in column_sequences(own)]
+    relations += [name_in_schema(table.schema, name) for table in own for name in table.index_names]
+    types = (table.name for table in own if table.kind == ENUM)
+    return NameDirectory(schemas, frozenset(map(str.lower, relations)), frozenset(map(str.lower, types)))
+
+
+def name_directories(tables: Collection[Table]) -> dict[str, NameDirectory]:
+    """Those that are not empty, by database."""
+    databases = {table.database for table in tables if table.kind == SCHEMA}
+    return {database: name_directory(tables, database) for database in databases}

@@ -194,6 +194,7 @@ class ForeignKey(Struct, frozen=True, omit_defaults=True):
     on_delete: str = ""  # CASCADE, SET_NULL or SET_DEFAULT
     on_update: str = ""
     is_valid: bool = True  # as in Check
+    child_has_schema: bool = False  # other than public
 
 
 class Table(Struct, frozen=True, omit_defaults=True, dict=True):
@@ -226,6 +227,16 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
     def catalog_name(self) -> str:
         """The name that is unique among all databases, and part of an owned table's keys."""
         return catalog_name(self.database, self.name)
+
+    @property
+    def name_without_schema(self) -> str:
+        return self.name[len(self.schema) + 1 :] if self.schema else self.name
+
+    @property
+    def index_names(self) -> list[str]:
+        """Those of the indexes that count as relations, which the index of a foreign key does not."""
+        built = [index.name for index in self.indexes if index.purpose != REFERENCE]
+        return built + [index.name for index in self.recorded_indexes]
 
     @property
     def namespace_prefix(self) -> str:

@@ -41,14 +41,10 @@ class Databases:
 
     async def create(self, wanted: CreateDatabase) -> StatementResult:
         self._require_own_transaction(tag := "CREATE DATABASE")
-        exists = SqlError("42P04", f'database "{wanted.name}" already exists')
         if wanted.name in (await self._state.node.list_databases()).main_names:
-            raise exists
+            raise SqlError("42P04", f'database "{wanted.name}" already exists')
         entry = CreateTable(database_entry_name(wanted.name), False, [], [], kind=DATABASE)
-        try:
-            await self._change_database("", lambda changer: changer.create(entry))
-        except SqlError as error:
-            raise exists if error.code == "42P07" else error from None
+        await self._change_database("", lambda changer: changer.create(entry))
         return StatementResult(tag, None, notice=wanted.notice)
 
     async def drop(self, wanted: DropDatabase) -> StatementResult:

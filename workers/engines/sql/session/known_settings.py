@@ -10,6 +10,8 @@ import re
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.scanner import strip_quotes
+from workers.engines.sql.schema.namespaces import PUBLIC
 from workers.engines.sql.values import types, zones
 
 VERSION, NUMBER = "15.0", "150000"
@@ -101,6 +103,8 @@ NEUTRAL_VALUES = {  # patterns of the values that mean the same as the default
     "session_replication_role": "origin|local",
 }
 DATE_STYLES = {"ISO", "MDY", "DMY", "YMD", "US", "EURO", "EUROPEAN", "NONEURO", "NONEUROPEAN"}
+SCHEMA_NAME = re.compile(r'(?:"[^"]*")+|[^\s,"]+')
+SEARCH_PATH = re.compile(rf"\s*(?:(?:{SCHEMA_NAME.pattern})\s*(?:,\s*(?:{SCHEMA_NAME.pattern})\s*)*)?")
 DURATION = re.compile(r"(\d{1,10}(?:\.\d+)?)\s*(ms|s|min|h|d|)")
 UNIT_MS = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
@@ -164,8 +168,16 @@ def _require_allowed_value(name: str, value: str, values: tuple[str, ...]) -> st
     return value
 
 
+def search_path(value: str, user: str) -> tuple[str, ...]:
+    """The schemas that the setting names. One without any means public, since dumps set it so."""
+    names = (strip_quotes(name) if name[0] == '"' else name.lower() for name in SCHEMA_NAME.findall(value))
+    named = [name for name in names if name not in ("", "pg_catalog", "pg_temp")]
+    if not {*named} - {"$user"}:
+        named.append(PUBLIC)
+    return tuple(dict.fromkeys(user if name == "$user" else name for name in named))
+
+
 def _validate_changeable(name: str, value: str) -> str:
-    items = {item.strip().strip('"') for item in value.split(",")}
     match name:
         case "timezone":
             return zones.resolve_zone(value)[0]
@@ -175,6 +187,6 @@ def _validate_changeable(name: str, value: str) -> str:
             if not {*value.upper().replace(",", " ").split()} <= DATE_STYLES:
                 raise SqlError("0A000", "only the ISO date style is supported")
             return CHANGEABLE[name]
-        case "search_path" if "public" not in items and not items <= {"", "$user", "pg_catalog"}:
-            raise SqlError("0A000", "search_path must include public, the only schema")
+        case "search_path" if not SEARCH_PATH.fullmatch(value):
+            raise SqlError("22023", f'invalid value for parameter "search_path": "{value}"', "separate names by commas")
     return value

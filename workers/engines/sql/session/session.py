@@ -26,12 +26,14 @@ from workers.engines.sql.plan.statements import Setbacks
 from workers.engines.sql.plan.subqueries import locking_subquery
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
+from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.session import explain
 from workers.engines.sql.session.databases import Databases
 from workers.engines.sql.session.definitions import Definitions
 from workers.engines.sql.session.effects import SessionEffects
 from workers.engines.sql.session.known_settings import NEUTRAL_VALUES, WITHOUT_EFFECT, is_neutral
 from workers.engines.sql.session.large_writes import LargeWrites
+from workers.engines.sql.session.names import resolve_names
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import (
     CommitMode,
@@ -61,7 +63,7 @@ PAUSE_POLL_S = 0.05
 OWN_SESSION = "each SQL command has its own session: use the PostgreSQL port"
 MODIFIERS = ("OR", "REPLACE", "TEMP", "TEMPORARY", "RECURSIVE", "MATERIALIZED", "CONSTRAINT", "EVENT")
 MISSING = dict.fromkeys(("TRIGGER", "RULE", "PROCEDURE", "FUNCTION"), "put the logic into the application")
-MISSING |= {"VIEW": "use WITH in the query", "SCHEMA": "all tables are in the schema public"}
+MISSING |= {"VIEW": "use WITH in the query"}
 MISSING |= {"EXTENSION": "gen_random_uuid() needs none"}
 T = TypeVar("T")
 
@@ -93,7 +95,7 @@ class Session(SessionState):
             return await self.effects.run_calls(query, lambda rest: self.run_statement(rest, parameters))
         statement = postgres.parse(text)
         self.cancelled = False
-        rows = await self._queries.select_directly(statement, parameters) if statement.kind == "SelectStmt" else None
+        rows = await self._select_directly(statement, parameters) if statement.kind == "SelectStmt" else None
         if rows is not None:
             self.node.statement_counts[Way.COMPILED] += 1
             return StatementResult(f"SELECT {rows.num_rows}", rows)
@@ -104,6 +106,24 @@ class Session(SessionState):
             self.node.statement_counts[self.way] += 1
         answer.deferred = len(self.transaction.steps) - steps
         return answer
+
+    async def _select_directly(
+        self, statement: postgres.Statement, parameters: Sequence[str | None]
+    ) -> pa.Table | None:
+        try:
+            return await self._queries.select_directly(await resolve_names(self, statement), parameters)
+        except TableClaimedError:
+            return None
+
+    async def resolve_text(self, text: str) -> str:
+        """Returns a statement with the names by which `tables` lists its objects. Raises SqlError."""
+        resolving = partial(resolve_names, self, postgres.parse(text))
+        return (await self._definitions.retry_after_concurrent_ddl(resolving)).text
+
+    async def resolve_table_name(self, text: str) -> str:
+        """Takes a name as a statement has it. Raises SqlError."""
+        resolved = postgres.parse(await self.resolve_text(f"TRUNCATE {text}"))
+        return postgres.spelled_table_name(resolved.fields["relations"][0]["RangeVar"])
 
     async def wait_while_paused(self, text: str, holds_reads: bool = True) -> None:
         """Returns when CLIENT PAUSE lets the statement begin. The node's deadline does not apply. Raises SqlError."""
@@ -139,6 +159,7 @@ class Session(SessionState):
         self, statement: postgres.Statement, parameters: Sequence[str | None]
     ) -> StatementResult:
         """Only a definition is searched for long names at once, and any other statement when it misses a name."""
+        statement = await resolve_names(self, statement)
         if not (defines := classify(statement).defines):
             try:
                 return await self._dispatch_statement(statement, parameters)
@@ -252,6 +273,9 @@ class Session(SessionState):
 
     async def describe(self, text: str) -> pa.Schema | None:
         """Returns a statement's result columns, or None, without running it. Parameters count as NULL."""
+        return await self._describe(await self.resolve_text(text))
+
+    async def _describe(self, text: str) -> pa.Schema | None:
         kind = classify(statement := postgres.parse(text := dml.returning_query(text) or text))
         if kind is Kind.CHECK:
             return RESULT
@@ -271,7 +295,7 @@ class Session(SessionState):
         except SqlError as error:
             if error.code not in UNKNOWN_NAME or (short := postgres.with_names_cut(text)[0]) == text:
                 raise
-        return await self.describe(short)
+        return await self._describe(short)
 
     def cancel(self) -> None:
         """Cancels the running statement with SQLSTATE 57014."""
@@ -315,7 +339,7 @@ class Session(SessionState):
 
     async def insert_copy_batch(self, table: str, columns: list[str], rows: list[Texts], locks_table: bool) -> None:
         """Inserts a batch of COPY. Raises SqlError."""
-        values = [list(one) for one in zip(*rows, strict=True)]
+        values, table = [list(one) for one in zip(*rows, strict=True)], await self.resolve_table_name(table)
         self.cancelled = False
         await self._run_as_statement(partial(self._large_writes.insert_copy_batch, table, columns, values, locks_table))
 

@@ -28,6 +28,7 @@ from workers.engines.sql.read.selections import PlanReader
 from workers.engines.sql.run.exchange import Take
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
+from workers.engines.sql.schema.namespaces import PUBLIC, NameDirectory
 from workers.engines.sql.schema.table import SERIES, Table
 from workers.engines.sql.session.database_scope import DatabaseScope, WholeCatalog
 from workers.engines.sql.session.listeners import Listener, NotificationFeed
@@ -38,6 +39,7 @@ from workers.engines.sql.wire import (
     DUCKDB,
     DatabaseListing,
     Denied,
+    ListNames,
     MayRun,
     MayWrite,
     SessionInfo,
@@ -108,6 +110,7 @@ class SessionBackend(WholeCatalog, Protocol):
     timeout_ms: int  # the time limit of a statement; a client can only lower it
 
     def pause_mode(self) -> int: ...
+    async def list_names(self, asked: ListNames) -> NameDirectory: ...
     async def list_databases(self) -> DatabaseListing: ...
     async def list_sessions(self, user: bytes) -> list[SessionInfo]: ...
     async def signal_session(self, request: SignalSession) -> SignalOutcome: ...
@@ -126,6 +129,7 @@ class SessionState:
         self.pid = 0  # of a client of the PostgreSQL port
         self.listener = Listener(database)
         self.dialect = DUCKDB
+        self.search_path: tuple[str, ...] = (PUBLIC,)
         self.timeout_max_ms = node.timeout_ms
         self.timeout_ms = 0  # the client's statement timeout, or 0 for the node's
         self.mode = CommitMode.AT_ONCE
@@ -181,12 +185,12 @@ class SessionState:
         """Returns the readable tables with these names. Outside UTC, the times of samples become timestamptz."""
         found = await self.catalog.visible_tables(self.user, names, self.block.transaction_id)
         if found.blocks:
-            await self._check_tables_unclaimed(found, not self.transaction.is_isolated)
+            await self.check_tables_unclaimed(found, not self.transaction.is_isolated)
         if self.dialect.zone == "UTC":
             return found
         return structs.replace(found, tables=[structs.replace(one, zoned=one.kind == SERIES) for one in found.tables])
 
-    async def _check_tables_unclaimed(self, visible: Visible, is_plain_read: bool = False) -> Visible:
+    async def check_tables_unclaimed(self, visible: Visible, is_plain_read: bool = False) -> Visible:
         """Raises TableClaimedError for a block that the statement must wait for, or whose session has not finished
         it. An isolated transaction waits like a writer, because a backfill would invalidate its reads."""
         for block, must_wait in visible.blocks.items():
@@ -213,9 +217,9 @@ class SessionState:
         """The table, if the user may run statements with these verbs on it. Raises SqlError."""
         asked = MayWrite(self.user, name, verbs, self.block.transaction_id)
         if (visible := await self.catalog.may_write(asked)).blocks:
-            await self._check_tables_unclaimed(visible)
+            await self.check_tables_unclaimed(visible)
         if not visible.tables and not visible.hidden and await self.has_new_table(frozenset([name]), visible):
-            visible = await self._check_tables_unclaimed(await self.catalog.may_write(asked))
+            visible = await self.check_tables_unclaimed(await self.catalog.may_write(asked))
         if visible.hidden:
             raise SqlError("42501", f"permission denied for table {name}", "", name, *verbs)
         if not visible.tables:

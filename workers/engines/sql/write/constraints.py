@@ -18,6 +18,7 @@ from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, is_row_key, table_being_written
+from workers.engines.sql.schema.namespaces import PUBLIC
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix
 from workers.engines.sql.schema.table import (
     CASCADE,
@@ -45,9 +46,9 @@ class RowChange(NamedTuple):
     new: Texts | None
 
 
-def violation_error(code: str, message: str, table: str, **fields: str) -> SqlError:
+def violation_error(code: str, message: str, table: Table, **fields: str) -> SqlError:
     """Returns a constraint error with the diagnostic fields that drivers read."""
-    return SqlError(code, message).with_fields(schema="public", table=table, **fields)
+    return SqlError(code, message).with_fields(schema=table.schema or PUBLIC, table=table.name_without_schema, **fields)
 
 
 @cached_on_argument
@@ -61,26 +62,26 @@ def check_not_null(table: Table, rows: Sequence[Texts]) -> None:
     for place in [place for row in rows if None in row for place in required if row[place] is None]:
         what = f'column "{table.columns[place].name}" of relation "{table.name}"'
         message = f"null value in {what} violates not-null constraint"
-        raise violation_error("23502", message, table.name, column=table.columns[place].name)
+        raise violation_error("23502", message, table, column=table.columns[place].name)
 
 
 def duplicate_key_error(table: Table, index: Index, row: Texts) -> SqlError:
     message = f'duplicate key value violates unique constraint "{index.name}"'
     detail = f"{key_builder(table, index).describe(row)} already exists."
-    return violation_error("23505", message, table.name, constraint=index.name, detail=detail)
+    return violation_error("23505", message, table, constraint=index.name, detail=detail)
 
 
 def null_values_error(table: Table, column: Column) -> SqlError:
     """The error for a change of the definition that existing rows violate."""
     message = f'column "{column.name}" of relation "{table.name}" contains null values'
-    return violation_error("23502", message, table.name, column=column.name)
+    return violation_error("23502", message, table, column=column.name)
 
 
 def duplicated_value_error(table: Table, index: Index, row: Texts) -> SqlError:
     """The error for a new unique index that existing rows violate."""
     message = f'could not create unique index "{index.name}"'
     detail = f"{key_builder(table, index).describe(row)} is duplicated."
-    return violation_error("23505", message, table.name, constraint=index.name, detail=detail)
+    return violation_error("23505", message, table, constraint=index.name, detail=detail)
 
 
 def deletions(rows: dict[str, Texts]) -> list[RowChange]:
@@ -382,4 +383,5 @@ def _foreign_key_error(reference: ForeignKeyChange) -> SqlError:
     else:
         message = f'update or delete on table "{key.parent}" {violates} on table "{key.child}"'
         detail = f'{reference.values} is still referenced from table "{key.child}".'
-    return violation_error("23503", message, key.child, constraint=key.name, detail=detail)
+    schema, table = key.child.split(".", 1) if key.child_has_schema else (PUBLIC, key.child)
+    return SqlError("23503", message).with_fields(schema=schema, table=table, constraint=key.name, detail=detail)

@@ -184,7 +184,7 @@ class OwnedTableWriter:
             return
         for check in await self._failed_check_constraints(rows):
             message = f'new row for relation "{table.name}" violates check constraint "{check.name}"'
-            raise constraints.violation_error("23514", message, table.name, constraint=check.name)
+            raise constraints.violation_error("23514", message, table, constraint=check.name)
 
     async def _failed_check_constraints(self, rows: list[Texts]) -> list[Check]:
         """The checks that are false for a row."""

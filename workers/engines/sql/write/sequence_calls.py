@@ -15,6 +15,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import STATEFUL, relation_name
 from workers.engines.sql.schema.names import spelling_hint
+from workers.engines.sql.schema.namespaces import split_name
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
@@ -113,4 +114,7 @@ class SequenceFunctions:
         if column not in dict(table.column_names_and_types):
             raise SqlError("42703", f'column "{column[:64]}" of relation "{name}" does not exist')
         found = next((one.name for one in column_sequences([table]) if one.column.name == column), None)
-        return found and f"public.{found if found.isidentifier() and found.islower() else quote_identifier(found)}"
+        parts = split_name(found, [table.schema]) if found else ()
+        return found and ".".join(
+            one if one.isidentifier() and one.islower() else quote_identifier(one) for one in parts
+        )

@@ -158,9 +158,7 @@ class PrefixTableWriter:
         keys = [key for key in given[0] if key is not None] if 0 in given else [self._random_key() for _ in nulls]
         if len(keys) < len(nulls):
             message = f'null value in column "{KEY}" of relation "{self.table.name}" violates not-null constraint'
-            raise violation_error(
-                "23502", message, self.table.name, column=KEY, detail="leave it out to get a random key"
-            )
+            raise violation_error("23502", message, self.table, column=KEY, detail="leave it out to get a random key")
         columns = [self._normalize_values(at, given[at]) if at in given else nulls for at in range(1, len(self._names))]
         rows = [(key, list(row)) for key, row in zip(keys, zip(*columns, strict=True), strict=True)]
         for key, row in rows:
@@ -188,7 +186,7 @@ class PrefixTableWriter:
                 step.commands += storing.build_write_commands(table, key, cells, is_new=True)
             elif on_conflict is None:
                 message = f'duplicate key value violates unique constraint: "{key[:64]}" already exists'
-                raise violation_error("23505", message, table.name)
+                raise violation_error("23505", message, table)
             elif on_conflict.assignments and repeated:
                 raise SqlError("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
             elif on_conflict.assignments:
