@@ -143,7 +143,8 @@ typedef struct nd_metrics {
     uint64_t tables_behind; /* changes not yet sent to the SQL process */
     uint64_t tables_starts;
     uint64_t sql_compiled, sql_duckdb, sql_scans; /* statements, by Way in workers/engines/sql/wire.py */
-    uint64_t engines_state;                       /* EngineState in nodedb_node/native/metrics.py */
+    uint64_t sql_unverified;
+    uint64_t engines_state; /* EngineState in nodedb_node/native/metrics.py */
     uint64_t store_hidden_rows;
     uint64_t store_filter_bytes, store_filter_builds, store_filter_skips, store_absent_reads;
     uint64_t graphs, graph_nodes, graph_edges; /* totals of the graphs whose home this worker leads */

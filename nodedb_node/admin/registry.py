@@ -332,6 +332,12 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
         "sql_duckdb_statements", "sql_duckdb", "statements", "SQL queries and writes that needed DuckDB, but no scan."
     ),
     _define_counter("sql_scan_statements", "sql_scans", "statements", "SQL queries and writes that scanned a table."),
+    _define_counter(
+        "sql_unverified_statements",
+        "sql_unverified",
+        "statements",
+        "Queries and writes of the PostgreSQL port with an operation that may mean something else in PostgreSQL.",
+    ),
     _define_gauge("tables_behind", "tables_behind", "rows", "Changed rows not yet sent to the SQL process."),
     _define_counter(
         "tables_starts", "tables_starts", "starts", "Starts of the SQL process; more than one means that it died."

@@ -6,6 +6,7 @@ import os
 import random
 import re
 from collections.abc import Iterator
+from contextlib import contextmanager
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -157,6 +158,7 @@ SCHEDULES = {
     "a reader beside a writer": "a SELECT sum(n) FROM w; b UPDATE w SET n = 1; b COMMIT; a COMMIT",
 }
 COMMENT = "/* blob bytea jsonb uuid smallint numeric sum similar regexp_matches */"  # it must change nothing
+UNVERIFIED = {"unnest(?)", "comparison(integer, ?)"}  # both are parts of `id > ALL (NULL)`
 NUMBERS = {20, 21, 23, 700, 701, 1700}  # types whose values are compared as numbers: duckdb's types differ
 
 
@@ -185,6 +187,17 @@ def listed(text: str) -> list[str]:
     return [one.strip() for one in text.split(";")]
 
 
+@contextmanager
+def verifying(address: str, options: str = "") -> Iterator[psycopg.Connection[Any]]:
+    """A connection to the node that fails the test after an unverified operation, unless UNVERIFIED lists it."""
+    notices = set[str]()
+    with psycopg.connect(address, autocommit=True, options=f"{options} -c client_min_messages=debug1") as node:
+        node.add_notice_handler(lambda notice: notices.add(notice.message_primary or ""))
+        yield node
+    operations = {text.removeprefix("unverified: ") for text in notices if text.startswith("unverified: ")}
+    assert operations - UNVERIFIED == set(), "give these a line in signature_table.py, or their operands a type"
+
+
 def outcome(client: psycopg.Connection[Any], text: str, exactly: bool = False) -> Any:
     """The rows as the server wrote them, or the class of the error."""
     result = client.pgconn.exec_(text.encode())
@@ -203,7 +216,7 @@ def outcome(client: psycopg.Connection[Any], text: str, exactly: bool = False) -
 def differences(servers: list[str], statements: list[str], options: str = "", exactly: bool = False) -> dict[str, Any]:
     with (
         psycopg.connect(servers[0], autocommit=True, options=options) as real,
-        psycopg.connect(servers[1], autocommit=True, options=options) as node,
+        verifying(servers[1], options) as node,
     ):
         found = {
             f"{at}: {text}": (outcome(real, text, exactly), outcome(node, text, exactly))
@@ -266,7 +279,7 @@ def test_each_line_of_a_script_has_the_same_outcome(servers: list[str], path: Pa
         state = result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
         return state or (result.command_status, rows), result.get_error_message() if state else ""
 
-    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+    with psycopg.connect(servers[0], autocommit=True) as real, verifying(servers[1]) as node:
         found = [
             (line, ordered_outcome(real, line), ordered_outcome(node, line)) for line in path.read_text().splitlines()
         ]
@@ -440,6 +453,13 @@ def test_parameters_keep_their_values(servers: list[str]) -> None:
             assert node.execute(text, [value]).fetchall() == real.execute(text, [value]).fetchall(), text
 
 
+def test_a_binary_parameter_without_a_type_gets_that_of_its_context(servers: list[str]) -> None:
+    for address in servers:
+        with psycopg.connect(address) as client:
+            result = client.pgconn.exec_params(b"SELECT count(*) FROM a WHERE i < $1", [b"0000"], [0], [1])
+            assert result.get_value(0, 0) == b"3", result.get_error_message()
+
+
 def test_a_client_that_describes_statements_and_reads_binary_values_gets_the_same(servers: list[str]) -> None:
     async def results(address: str) -> list[Any]:
         given = psycopg.conninfo.conninfo_to_dict(address)
@@ -501,7 +521,7 @@ def first_difference(servers: list[str], seed: int) -> str:
     """The script up to the first statement whose outcomes differ, or nothing. What the node refuses as unsupported
     fails in PostgreSQL too."""
     script = list[str]()
-    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+    with psycopg.connect(servers[0], autocommit=True) as real, verifying(servers[1]) as node:
         for statement in Script(seed).statements(30):
             found = exact_outcome(node, statement)
             wanted = exact_outcome(real, Statement("SELECT 1 / 0") if found == "0A000" else statement)
@@ -537,7 +557,7 @@ def test_random_times_around_changes_of_the_clocks_are_the_same(servers: list[st
     with (
         # Where the clocks skip, PostgreSQL's merge join of timestamps with and without a zone fails.
         psycopg.connect(servers[0], autocommit=True, options=f"{options} -c enable_mergejoin=off") as real,
-        psycopg.connect(servers[1], autocommit=True, options=options) as node,
+        verifying(servers[1], options) as node,
     ):
         for text, may_be_refused in random_times.time_script(zone, SEED):
             wanted = outcome(real, text)
@@ -547,7 +567,7 @@ def test_random_times_around_changes_of_the_clocks_are_the_same(servers: list[st
 
 @pytest.mark.slow
 def test_random_typed_statements_have_the_same_results(servers: list[str]) -> None:
-    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+    with psycopg.connect(servers[0], autocommit=True) as real, verifying(servers[1]) as node:
         comparison = Comparison(real, node)
         shrunk = [
             str(difference) for random_ in rounds(400) if (difference := comparison.check(Generator(random_).script()))

@@ -141,6 +141,27 @@ def test_explain_says_why_a_table_is_scanned(client):
     assert reason("house = 2") == "Seq Scan on lines: enable_indexscan is off"
 
 
+def test_an_unverified_operation_is_shown_counted_and_refused_in_definitions(node, client):
+    def unverified(selected):
+        rows = client.execute(f"EXPLAIN SELECT {selected} FROM kinds")
+        return [value for key, value in rows if key == "unverified"]
+
+    assert unverified("length(kind::bit), bit_count(kind::bit)") == ["length(bit)", "bit_count(bit)"]
+    assert unverified("kind / 2, round(kind::float8, 1), list_transform([kind], lambda n: n + 1), ARRAY[]::int[]") == []
+    client.execute("SELECT length(kind::bit) FROM kinds")
+    wait_for(lambda: node.metric("sql_unverified_statements_total") == 1, "the statement to be counted")
+    for part in (
+        "CHECK (length(n::bit) > 1)",
+        "m int DEFAULT length(1::bit)",
+        "m int GENERATED ALWAYS AS (length(n::bit)) STORED",
+    ):
+        for text in (f"CREATE TABLE bits (n int, {part})", f"ALTER TABLE sizes ADD {part}"):
+            with pytest.raises(psycopg.errors.FeatureNotSupported, match=r"length\(bit\) is not supported in a def"):
+                client.execute(text)
+    client.execute("CREATE TABLE bits (n int[] DEFAULT ARRAY[]::int[] CHECK (length(n) < 3 AND list_sum(n) < 9))")
+    client.execute("DROP TABLE bits")
+
+
 def test_explain_writes_only_with_analyze(node, client):
     write, read = (
         "UPDATE stock SET n = n + %s WHERE depot = 1 AND article = 49",

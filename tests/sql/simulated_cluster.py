@@ -148,7 +148,7 @@ class Process:
         self.fences = SchemaFenceCache(self.latest_definitions, self.connections)
         self.plans = PlanCache()
         self.watchdog = Watchdog()
-        self.statement_counts = [0] * 3
+        self.statement_counts = [0] * 4
 
     async def hop(self):
         rng = self.cluster.rng

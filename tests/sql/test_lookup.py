@@ -101,7 +101,7 @@ class Node:
     def __init__(self) -> None:
         self.shards, self.plans, self.connections, self.lookups = Shards([TABLE, OTHER], 1), PlanCache(), Mock(), 0
         self.home, self.watchdog = self.shards.homes[0], Watchdog()
-        self.statement_counts = [0, 0, 0]
+        self.statement_counts = [0] * 4
         self.stored, self.connections.take = {}, AsyncMock(return_value=self)
         for number, key in enumerate(KEYS):
             fields = {place: values[number % len(values)] for place, values in enumerate(VALUES.values())}

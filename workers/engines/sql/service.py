@@ -319,7 +319,7 @@ class SqlService:
     def copy_metrics(self, metrics: Any) -> None:
         """Copies the SQL metrics into the worker's nd_metrics."""
         metrics.tables_behind, metrics.tables_starts = self.sidecar.unsent_changes, self.sidecar.starts
-        metrics.sql_compiled, metrics.sql_duckdb, metrics.sql_scans = self._statement_counts
+        metrics.sql_compiled, metrics.sql_duckdb, metrics.sql_scans, metrics.sql_unverified = self._statement_counts
         self._poller.poll(metrics, bool(self._tables))
 
     async def _metric_rows(self) -> list[IndexRow]:

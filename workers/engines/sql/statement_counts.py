@@ -7,8 +7,9 @@ import mmap
 from workers.engines.sql.wire import Way
 
 OFFSET = 64  # in the page of rights_cache.py and client_pause.py
+UNVERIFIED = len(Way)  # the place of the counter for statements with unverified operations
 
 
 def map_statement_counts(fd: int) -> memoryview:
-    """The counters, in the order of `Way`. They outlive a restart of the SQL process."""
-    return memoryview(mmap.mmap(fd, OFFSET + 8 * len(Way)))[OFFSET:].cast("Q")
+    """The counters, in the order of `Way`, and then UNVERIFIED. They outlive a restart of the SQL process."""
+    return memoryview(mmap.mmap(fd, OFFSET + 8 * (UNVERIFIED + 1)))[OFFSET:].cast("Q")

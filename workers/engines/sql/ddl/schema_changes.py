@@ -23,6 +23,7 @@ from workers.engines.sql.ddl.definitions import DraftContext, SchemaDraft
 from workers.engines.sql.ddl.leases import LeaseDrain
 from workers.engines.sql.ddl.primary_keys import RowRenamer
 from workers.engines.sql.ddl.rebuild import TableRebuilder
+from workers.engines.sql.ddl.verified_expressions import refuse_unverified
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.owned_ddl import (
     Action,
@@ -494,6 +495,7 @@ class SchemaChanger:
             source = f"{quote_identifier(GIVEN)} AS {quote_identifier(table.name)}"
             scope = QueryScope(None, {GIVEN: rows}, without=table.name, is_definition=True, rules=check.rules)
             await self._select(f"SELECT 1 FROM {source} WHERE ({check.expression})", scope)
+        await refuse_unverified(self._select, before, table)
 
     async def _prepare_existing_rows(self, before: Table, after: Table) -> tuple[Table, Table]:
         """Refuses a change that the rows violate, and gives them the fields that it needs before it is published."""

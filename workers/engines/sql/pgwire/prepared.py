@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
@@ -17,7 +18,7 @@ from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.cursors import Portal
 from workers.engines.sql.pgwire.parameter_types import only_shown_parameters
 from workers.engines.sql.pgwire.statements import replace_parameters
-from workers.engines.sql.values.parameters import parameter_reader
+from workers.engines.sql.values.parameters import may_need_conversion, parameter_reader
 from workers.engines.sql.values.types import BPCHAR, INET, TEXT, duckdb_cast_type, oid_for_arrow_type
 
 STATEMENTS_MIN = 1_000  # so many can always be prepared, and further ones while all fit into PREPARED_BYTES_MAX
@@ -93,6 +94,14 @@ def binary_format_flags(formats: Sequence[int], count: int) -> list[bool]:
     if len(formats) != count:
         raise SqlError("08P01", f"received {len(formats)} formats for {count} columns")
     return [bool(form) for form in formats]
+
+
+def needs_types(statement: Statement, forms: bytes, given: Sequence[bytes | None]) -> bool:
+    """Whether a parameter without a type cannot pass as a plain string. asyncpg sends binary values for the types that
+    an earlier statement of the same text had."""
+    codes = wire.format_codes(forms)
+    described = zip(statement.oids, given, itertools.cycle(codes or [0]))
+    return any(not oid and value and (is_binary or may_need_conversion(value)) for oid, value, is_binary in described)
 
 
 def plan_binding(statement: Statement, forms: bytes) -> Binding:

@@ -34,6 +34,7 @@ from workers.engines.sql.pgwire.prepared import (
     cast_parameters,
     check_room_to_prepare,
     column_type_oids,
+    needs_types,
     plan_binding,
     returns_rows,
 )
@@ -72,7 +73,7 @@ from workers.engines.sql.session.listeners import Listener
 from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
-from workers.engines.sql.values.parameters import may_need_conversion, read_parameters
+from workers.engines.sql.values.parameters import read_parameters
 
 T = TypeVar("T")
 Talk = Generator[Request, Any, T]
@@ -410,9 +411,7 @@ class Protocol:
             raise SqlError("08P01", f"received {len(given)} parameters, but the statement has {len(statement.oids)}")
         if len(self._bound) >= PORTALS_MAX:
             raise SqlError("53400", f"{PORTALS_MAX} portals are open: close some")
-        if 0 in statement.oids and any(
-            not oid and value and may_need_conversion(value) for oid, value in zip(statement.oids, given, strict=True)
-        ):
+        if 0 in statement.oids and needs_types(statement, forms, given):
             yield from self._infer_parameter_types(statement)
         if statement.binding is None or statement.binding.forms != forms:
             statement.binding = plan_binding(statement, forms)
@@ -647,6 +646,8 @@ class Protocol:
             self._deferring |= answer.deferred > 0
         if answer.notice and settings.get("client_min_messages") not in ("warning", "error"):
             self.written.append(wire.notice(answer.notice))
+        if answer.unverified and settings.get("client_min_messages").startswith("debug"):
+            self.written += [wire.notice(f"unverified: {operation}") for operation in answer.unverified]
         if answer.warning:
             self._send_warning(answer.warning)
         if answer.table is not None:

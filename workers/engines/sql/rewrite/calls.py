@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.duckdb_text import ROUNDED_TYPES
@@ -40,7 +40,15 @@ from workers.engines.sql.rewrite.numeric_semantics import (
 from workers.engines.sql.rewrite.ordering import first_extreme
 from workers.engines.sql.rewrite.padding import pad_mixed_value
 from workers.engines.sql.rewrite.rules import RULES, search_by_pattern
-from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Resolved, Signature, families_of, resolve
+from workers.engines.sql.rewrite.signatures import (
+    FAMILY_TYPES,
+    PATTERNS,
+    Resolved,
+    Signature,
+    families_of,
+    is_unverified,
+    resolve,
+)
 from workers.engines.sql.rewrite.sql_type import (
     BOOLEAN,
     BPCHAR,
@@ -59,7 +67,7 @@ from workers.engines.sql.rewrite.sql_type import (
 )
 from workers.engines.sql.rewrite.time_texts import round_fraction
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
-from workers.engines.sql.values.types import VARCHAR
+from workers.engines.sql.values.types import VARCHAR, type_named
 
 CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
 TRIMMED = "trimmed"  # the field that marks a cast to char(n), whose value lacks trailing spaces as a column's does
@@ -78,6 +86,11 @@ def _cast_with_modifiers(text: Node, name: str, modifiers: list[str]) -> Node:
         raise SqlError("22023", f"the length of char must be between 1 and {CHARS_MAX}")
     value = fill_template("rtrim(left(x, y), ' ')", x=text, y=integer_node(int(length)))
     return value | {BOUND: SqlType(BPCHAR.base, length), TRIMMED: True}
+
+
+def _title(kind: SqlType) -> str:
+    known = type_named(kind.base)
+    return (known.title if known else kind.base.lower() or "?") + kind.bounds
 
 
 def _check_json(text: str) -> None:
@@ -99,6 +112,12 @@ class CallRewriter:
         self.has_groups = False
         self.has_grouped_cast = False  # a cast to numeric may be a key of GROUP BY, so all its uses must be alike
         self.zoned_locations = set[int]()  # where the text has strings that were read as timestamptz
+        self.unverified = dict[str, None]()  # the operations that have duckdb's meaning for want of a line or a type
+        self.lambda_depth = 0  # PostgreSQL has no lambdas, so nothing in them is unverified
+
+    def note_unverified(self, name: str, kinds: Iterable[SqlType]) -> None:
+        if not self.lambda_depth:
+            self.unverified[f"{name}({', '.join(map(_title, kinds))})"] = None
 
     def _resolve(self, name: str, kinds: tuple[SqlType, ...]) -> Resolved | None:
         return resolve(name, kinds)
@@ -172,6 +191,8 @@ class CallRewriter:
         value, target = node["child"], node["type_expr"]
         element = target["children"][0] if target.get("type_name") == "list" else target
         name, own = element.get("type_name", "").lower(), self._type_of(value)
+        if not own and value.get("children") != []:  # ARRAY[] gets its type from the cast
+            self.note_unverified(f"::{name}", [own])
         if is_string_constant(value) and not value.get("query_location_length"):  # as in timestamptz '…'
             value |= {field: node[field] for field in node.keys() & {"query_location"}}
         if name in ("decimal", "numeric") and element is target and not node["try_cast"]:
@@ -262,7 +283,11 @@ class CallRewriter:
         is_offset = name == "-" and "parameter" in arguments[-1] and known.is_date_or_time
         if node.get("is_operator") and UNTYPED in kinds and not is_offset and known != TEXT:
             found = self._resolve(name, (known,) * len(kinds))
-        if not (found := found or self._resolve(name, kinds)) or any(one["name"] for one in node.get("arguments", ())):
+        found = None if any(one["name"] for one in node.get("arguments", ())) else found or self._resolve(name, kinds)
+        is_implied = name == "array_agg" and not node.get("query_location_length")  # by ARRAY(SELECT …)
+        if not is_implied and is_unverified(name, kinds, bool(found)):
+            self.note_unverified("/" if name == "//" else name, kinds)
+        if not found:
             return node
         signature, families = found
         flags = [one for one, family in zip(arguments, families, strict=True) if family == "flags"]

@@ -395,7 +395,9 @@ class Rewriter:
         else:
             mark = {CALL_SITE: node["query_location"]} if is_volatile_call(node) else {}
             self._has_volatile_calls |= bool(mark)
+            self.calls.lambda_depth += node["class"] == "LAMBDA"
             self._bind_parts(node, scope)
+            self.calls.lambda_depth -= node["class"] == "LAMBDA"
             replace_node(node, self._rewrite(node) | mark)
 
     def _bind_simple_case(self, marker: Node, scope: Scope) -> Node:
@@ -493,7 +495,9 @@ class Rewriter:
 
     def _compare(self, sign: str, operands: list[Node]) -> bool:
         """Returns whether the operands were replaced, as by sort keys. An index can still serve equal enums."""
-        self._check_categories([*map(self._type_of, operands)], "42883", "compared")
+        self._check_categories(kinds := [*map(self._type_of, operands)], "42883", "compared")
+        if not all(kinds):
+            self.calls.note_unverified("comparison", kinds[:2])
         kind = self.calls.read_literals(operands)
         self.calls.allow_places_in_comparison(operands)
         with_spaces = (BPCHAR, UNTYPED) if kind == BPCHAR else (BPCHAR,)

@@ -12,8 +12,8 @@ Without an implementation, duckdb's own is right. Otherwise it is one of these:
     @refused advice
     @name                       a rule of rules.py
 
-tests/sql/test_signatures.py compares each line with PostgreSQL. A call that fits no line has duckdb's meaning, so
-tests/sql/test_shared_catalog.py compares all that both catalogs have.
+tests/sql/test_signatures.py compares each line with PostgreSQL. A call that fits no line has duckdb's meaning, and
+counts as unverified. tests/sql/test_shared_catalog.py compares all that both catalogs have.
 """
 
 SIGNATURES = r"""
@@ -52,7 +52,7 @@ SIGNATURES = r"""
 * //(float, float) = CASE WHEN abs(native) IN (0, 'inf') AND abs(x) NOT IN (0, 'inf') AND abs(y) NOT IN (0, 'inf')
     THEN text_operation('float out of range', [''])::FLOAT ELSE native END
 -(int4) = 0 - x
-- @ abs(float|int|numeric)
++ - @ abs(float|int|numeric)
 & |(int, int)
 gcd lcm(int4, int4) int4 = native
 gcd lcm(int, int)
@@ -157,6 +157,10 @@ get_bit set_bit bit_count(bytea, int?...) = @refused use encode
 + -(timestamptz, interval) = @add_interval
 +(interval, date|timestamp|time)
 +(interval, timestamptz) = @add_interval
++(int4, date) date
++(date, time) timestamp
++(time, date) timestamp
+-(interval) interval
 -(date, date) int4 = CASE WHEN isinf(x) OR isinf(y) THEN error('SQLSTATE 22008: cannot subtract infinite dates')
     ELSE native END
 -(timestamp, timestamp) interval
@@ -174,6 +178,7 @@ extract date_part(text, timestamptz|timestamp|date|time|timetz|interval) = @extr
 date_trunc(text, timestamptz) timestamptz = @date_trunc
 date_trunc(text, timestamp) timestamp = @date_trunc
 date_trunc(text, timestamptz, zone) timestamptz = @date_trunc
+date_trunc(text, interval) interval
 date_bin(interval, timestamptz, timestamptz) = CASE WHEN isinf(y) AND x IS NOT NULL AND isinf(z) THEN y
     ELSE timezone('UTC', date_bin(x, timezone('UTC', y), timezone('UTC', z))) END
 date_bin(interval, timestamp, timestamp) timestamp = CASE WHEN isinf(y) AND x IS NOT NULL AND isinf(z) THEN y
@@ -244,7 +249,7 @@ json_build_array jsonb_build_array json_build_object jsonb_build_object(any?...)
 json_object(texts) = @refused use json_build_object
 json_object(any, any) = @json_object
 
-count(any) int
+count(any?) int
 sum(int4) int = native
 sum(float4) float4 = native
 sum(int) = native::DECIMAL(38, 0)
@@ -258,7 +263,7 @@ corr regr_intercept regr_r2 regr_slope(float, float) float = nullif(native, 'nan
 regr_count(float, float) int = native
 min max(same)
 array_agg first_value last_value(any)
-lag lead(any, int4)
+lag lead(any, int4?)
 lag lead(any, int4, any) = @default
 nth_value(any, int4) = @position
 ntile(int4) int4 = native
@@ -272,4 +277,11 @@ setval(text, int, bool?) int
 uuid_generate_v4() uuid = gen_random_uuid()
 gen_random_uuid() uuid
 pg_typeof(any) = @type_name
+"""
+
+# PostgreSQL lacks these overloads of the same names, so only duckdb's meaning can be intended.
+DUCKDB_ONLY = """
+round trunc(float, int)
+length(array)
+array_length(array)
 """

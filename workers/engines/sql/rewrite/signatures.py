@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from workers.engines.sql.rewrite.signature_table import SIGNATURES
+from workers.engines.sql.rewrite.signature_table import DUCKDB_ONLY, SIGNATURES
 from workers.engines.sql.rewrite.sql_type import (
     BIGINT,
     BOOLEAN,
@@ -77,6 +77,8 @@ def parse_signatures(table: str) -> list[Signature]:
 
 
 ALL_SIGNATURES = parse_signatures(SIGNATURES)
+DUCKDB_SIGNATURES = parse_signatures(DUCKDB_ONLY)
+SHARED_NAMES = frozenset(line.name for line in ALL_SIGNATURES)  # other calls are duckdb's own, or have no overloads
 
 
 def common_type(kinds: Iterable[SqlType]) -> SqlType:
@@ -102,6 +104,13 @@ def families_of(kind: SqlType) -> tuple[str, ...]:
 @functools.lru_cache(1_024)
 def resolve(name: str, kinds: tuple[SqlType, ...]) -> Resolved | None:
     return resolve_among(ALL_SIGNATURES, name, kinds)
+
+
+def is_unverified(name: str, kinds: tuple[SqlType, ...], has_line: bool) -> bool:
+    """Whether a call may have another meaning in PostgreSQL than the one that duckdb gives it."""
+    if name not in SHARED_NAMES:
+        return False
+    return not all(kinds) or not (has_line or resolve_among(DUCKDB_SIGNATURES, name, kinds))
 
 
 def resolve_among(signatures: list[Signature], name: str, kinds: tuple[SqlType, ...]) -> Resolved | None:

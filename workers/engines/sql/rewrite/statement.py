@@ -81,6 +81,7 @@ class PreparedQuery(NamedTuple):
     last_names: Sequence[str]
     quoted: frozenset[str]  # names that the client chose
     types: Sequence[SqlType] = ()  # of the result's columns
+    unverified: Sequence[str] = ()  # its operations that may have another meaning in PostgreSQL
 
     @property
     def text(self) -> str:
@@ -194,6 +195,7 @@ def _bind_query(
         if rewrites:
             (first, last), columns = column_names(tree), rewriter.bind_statement(tree)
             found = found._replace(first_names=first, last_names=last, types=[kind for _, kind in columns])
+            found = found._replace(unverified=[*rewriter.calls.unverified])
         return found._replace(query=print_query(cursor, tree, recorder.gap) if changed else query)
     except UnanalyzableQuery:
         hint = "write parameters as $1, $2, and list the values of a PIVOT with IN"

@@ -126,6 +126,7 @@ class Query:
         self._db, self._visible, self.text, self._keep_ms = home.db, visible, text, timeout_ms + KEPT_MS
         self._overlays: Mapping[str, UncommittedRows] = {}
         self._stored = dict[int, pa.Table]()  # rows read from the store, by table number
+        self.unverified: Sequence[str] = ()  # as in PreparedQuery, once it has run
         self._peers = QueryParticipants(home)
         self._exchange = RowExchange(self._peers, 0)
 
@@ -154,6 +155,7 @@ class Query:
         exchange = self._exchange
         try:
             prepared = self._prepare_query(self.tables())
+            self.unverified = prepared.unverified
             tables = [table for table in self.tables() if table.number in rows.found]
             self._stored = {table.number: to_marked_arrow(table, rows.found[table.number]) for table in tables}
             tables += [read.table for read in rows.snapshot]

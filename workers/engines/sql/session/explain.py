@@ -68,6 +68,7 @@ class Explain:
                     explanation.rows.append(("analyzed", f"{result.tag} in {(now() - began_s) * 1000:.1f} ms"))
         finally:
             self._state.explanation = None
+        explanation.rows.extend(("unverified", operation) for operation in self._state.unverified)
         if statement.verb in WRITES:
             explanation.rows.append(("write", f"{statement.verb.title()} on {dml.parse(text).write.table}"))
         if has_locking_clause(statement):

@@ -60,6 +60,7 @@ from workers.engines.sql.write.writes import QueryScope, Select
 from workers.sidecar.manager import MOVED_S
 
 TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
+ADD_CASTS = "its meaning may differ from PostgreSQL's: cast its operands"
 AFTER_FROM = ("WHERE", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR")
 THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql")
 STREAM_THREADS = ThreadPoolExecutor(4 * QUERIES_MAX, "sql-stream")  # these wait for their clients
@@ -294,6 +295,8 @@ class Queries:
                     overlays = self._state.transaction.uncommitted_overlays([read.table for read in plan.snapshot])
                     rows = QueryRows(plan.snapshot, overlays, found, guard)
                     result = await self._run_plan(query, plan, reader.searches, rows)
+                    if scope.must_be_verified and query.unverified:
+                        raise SqlError("0A000", f"{query.unverified[0]} is not supported in a definition", ADD_CASTS)
                     await self._record_reads(plan, reader, scope.step)
                     return result
             except TimeoutError:
@@ -419,6 +422,7 @@ class Queries:
         if state.explanation and split_explain(query.text)[0]:
             state.explanation.rows[:0] = zip(*result.to_pydict().values(), strict=True)
         state.note_plan(plan, searches)
+        state.unverified |= dict.fromkeys(query.unverified)
         return result
 
     async def _record_reads(self, plan: StatementPlan, reader: PlanReader, step: StatementStep | None) -> None:

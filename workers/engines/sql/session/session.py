@@ -44,6 +44,7 @@ from workers.engines.sql.session.state import (
 )
 from workers.engines.sql.session.with_writes import WithWrites
 from workers.engines.sql.session.writes import Writes
+from workers.engines.sql.statement_counts import UNVERIFIED
 from workers.engines.sql.txn.transaction import Isolation, StatementStep
 from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.values.result_types import DEFINITION
@@ -100,10 +101,13 @@ class Session(SessionState):
             self.node.statement_counts[Way.COMPILED] += 1
             return StatementResult(f"SELECT {rows.num_rows}", rows)
         steps = len(self.transaction.steps)
-        self.way = Way.COMPILED
+        self.way, self.unverified = Way.COMPILED, {}
         answer = await self._run_as_statement(partial(self._dispatch_with_cut_names, statement, parameters))
         if classify(statement).is_counted:
             self.node.statement_counts[self.way] += 1
+            if self.unverified:
+                self.node.statement_counts[UNVERIFIED] += 1
+                answer.unverified = [*self.unverified]
         answer.deferred = len(self.transaction.steps) - steps
         return answer
 

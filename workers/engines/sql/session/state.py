@@ -86,6 +86,7 @@ class StatementResult(Struct):
     deferred: int = 0  # the number of steps that the statement has added to the transaction
     warning: str = ""
     notice: str = ""  # says what was accepted without an effect
+    unverified: Sequence[str] = ()
 
 
 class Explanation(NamedTuple):
@@ -105,7 +106,7 @@ class SessionBackend(WholeCatalog, Protocol):
     fences: SchemaFenceCache
     notifications: NotificationFeed
     plans: PlanCache
-    statement_counts: memoryview  # by Way
+    statement_counts: memoryview  # see statement_counts.py
     watchdog: Watchdog
     timeout_ms: int  # the time limit of a statement; a client can only lower it
 
@@ -138,6 +139,7 @@ class SessionState:
         self.skips_foreign_keys = False  # session_replication_role = replica
         self.uses_indexes = True  # enable_indexscan
         self.way = Way.COMPILED  # the most costly one of the running statement
+        self.unverified = dict[str, None]()  # its operations that may have another meaning in PostgreSQL
         self.explanation: Explanation | None = None
         self.now = datetime.now(UTC)  # when the transaction began
         self.take: Take | None = None  # receives a cursor's rows as they are computed

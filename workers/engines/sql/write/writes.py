@@ -51,6 +51,7 @@ class QueryScope(NamedTuple):
     rules: int = CURRENT_RULES  # those that such an expression has recorded
     is_batch: bool = False  # a batch of a store scan, which has its own time limit
     is_for_storage: bool = False  # its texts are stored, so the session's output formats do not apply
+    must_be_verified: bool = False  # it has the expressions of a new definition
     setbacks: Setbacks = NO_SETBACKS  # why it takes the place of a compiled plan
 
 
