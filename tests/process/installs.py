@@ -64,6 +64,17 @@ def javascript_packages(directory: Path) -> Path:
     return _cached_install(directory / "package-lock.json", install) / "node_modules"
 
 
+def java_libraries(pom: Path) -> Path:
+    """A class path with the dependencies of a Maven project."""
+    require("mvn", "javac")
+
+    def install(home: Path) -> None:
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+        subprocess.run(["mvn", "-B", "-q", "-f", pom, goal, f"-DoutputDirectory={home}"], check=True, timeout=600)
+
+    return _cached_install(pom, install) / "*"
+
+
 def go_program(source: Path) -> Path:
     """Builds a Go source file with the go.mod beside it, and returns the executable."""
     require("go")
