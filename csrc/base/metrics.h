@@ -54,10 +54,11 @@ typedef struct nd_index_row {
 
 /* What other workers need to know of one change feed (groups/engines/feed.h). */
 typedef struct nd_feed_row {
-    uint64_t lagging; /* the set of indexes whose writers must slow down */
-    uint64_t changes; /* grows whenever the feed gets something to send */
-    uint64_t slices;  /* of search: grows whenever that may be part of a distributed transaction */
-    uint64_t pid;     /* of the sidecar */
+    uint64_t lagging;     /* the set of indexes whose writers must slow down */
+    uint64_t changes;     /* grows whenever the feed gets something to send */
+    uint64_t slices;      /* of search: grows whenever that may be part of a distributed transaction */
+    uint64_t pid;         /* of the sidecar */
+    int64_t field_due_ms; /* no field that was sent expires earlier; 0 = none expires */
     /* For a process that the workers share (workers/sidecar/sharing.py). */
     uint64_t address, is_shared, confirmed, catalog;
 } nd_feed_row;

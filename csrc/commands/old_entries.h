@@ -36,6 +36,13 @@ static inline bool old_entry_skips_unlabelled(uint32_t level) { return level < N
 static inline bool old_entry_cuts_buckets(uint32_t level) { return level != 0 && level < ND_LEVEL_WHOLE_BUCKETS; }
 /* The series of remote write are like others (series/prometheus.h), and a computed NaN has the processor's sign. */
 static inline bool old_entry_predates_prometheus(uint32_t level) { return level < ND_LEVEL_PROMETHEUS; }
+/* A new rule includes the samples that its first bucket already has. */
+static inline bool old_entry_aggregates_earlier_samples(uint32_t level) { return level < ND_LEVEL_RULE_STARTS; }
+
+/* ---- JSON ---- */
+
+/* Filters compare arrays and objects by their bytes, and accept unsupported patterns. */
+static inline bool old_entry_has_loose_filters(uint32_t level) { return level != 0 && level < ND_LEVEL_JSON_FILTERS; }
 
 /* ---- RESTORE ---- */
 

@@ -12,6 +12,7 @@ typedef struct walk {
     const json_path *path;
     const uint8_t *doc;
     int64_t work; /* remaining budget */
+    bool compares_bytes, has_unsupported_pattern;
 } walk;
 
 static void add_match(json_found *f, uint32_t at)
@@ -173,8 +174,10 @@ static void evaluate_path(walk *w, uint32_t first, uint32_t at, json_found *out)
 bool json_find(const json_path *p, const uint8_t *doc, json_found *found)
 {
     walk w = {.path = p, .doc = doc, .work = WORK_MIN + (int64_t)WORK_PER_BYTE * json_size(doc)};
+    w.compares_bytes = found->compares_bytes;
     found->n = 0;
     evaluate_path(&w, p->first, 0, found);
+    found->is_doubtful = p->has_unsupported_pattern || w.has_unsupported_pattern;
     return w.work > 0 && found->n <= JSON_FOUND_MAX;
 }
 
@@ -244,10 +247,28 @@ static int compare_values(const uint8_t *a, const uint8_t *b)
     return (x.d > y.d) - (x.d < y.d);
 }
 
-static bool values_equal(const uint8_t *a, const uint8_t *b)
+static bool values_equal(walk *w, const uint8_t *a, const uint8_t *b)
 {
-    uint32_t size = json_size(a);
-    return (size == json_size(b) && memcmp(a, b, size) == 0) || compare_values(a, b) == 0;
+    const uint32_t size = json_size(a);
+    if (size == json_size(b) && memcmp(a, b, size) == 0)
+        return true;
+    if (!json_is_container(a) || *a != *b || w->compares_bytes)
+        return compare_values(a, b) == 0;
+    const uint32_t children = json_count_children(b);
+    w->work -= children + size / 16;
+    if (json_count_children(a) != children)
+        return false;
+    for (const uint8_t *p = a + JSON_HEAD, *q = b + JSON_HEAD; p < a + size; p += json_size(p), q += json_size(q)) {
+        if (*a == JSON_OBJECT) {
+            const nd_arg name = json_get_string(p);
+            p += json_size(p);
+            q = json_find_member(b, &name);
+            w->work -= children;
+        }
+        if (!q || w->work <= 0 || !values_equal(w, p, q))
+            return false;
+    }
+    return true;
 }
 
 static bool matches_regex(walk *w, const term *t, const uint8_t *a, const uint8_t *b)
@@ -258,7 +279,7 @@ static bool matches_regex(walk *w, const term *t, const uint8_t *a, const uint8_
     int64_t before = w->work / WORK_PER_PATTERN, left = before;
     json_regex *own = NULL; /* compiled here if the pattern comes from the document */
     if (w->path->terms[t->b].what != TERM_VALUE) {
-        own = json_regex_new(&pattern);
+        own = json_regex_new(&pattern, &w->has_unsupported_pattern);
         left -= 16 + 4 * (int64_t)pattern.len;
     }
     const json_regex *p = own ? own : t->pattern;
@@ -275,7 +296,7 @@ static bool comparison_holds(walk *w, const term *t, const uint8_t *a, const uin
     switch (t->what) {
     case TERM_EQUAL:
     case TERM_DIFFERS:
-        return values_equal(a, b);
+        return values_equal(w, a, b);
     case TERM_MATCHES:
         return matches_regex(w, t, a, b);
     default:

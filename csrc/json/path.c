@@ -226,7 +226,8 @@ static uint32_t parse_comparison(parser *s)
     if (what == TERM_MATCHES && !s->bad && s->out->terms[right].what == TERM_VALUE) {
         const uint8_t *v = s->out->values.p + s->out->terms[right].a;
         nd_arg text = json_is_string(v) ? json_get_string(v) : (nd_arg){0};
-        pattern = json_is_string(v) ? json_regex_new(&text) : NULL; /* a malformed pattern matches nothing */
+        if (json_is_string(v)) /* a malformed pattern matches nothing */
+            pattern = json_regex_new(&text, &s->out->has_unsupported_pattern);
     }
     return add_term(s, (term){.what = what, .a = left, .b = right, .pattern = pattern});
 }

@@ -20,6 +20,8 @@ bool json_path_is_root(const json_path *p);   /* whether it names the whole docu
 typedef struct json_found { /* a path's matches, as offsets in the document */
     uint32_t *at;
     uint32_t n, cap;
+    bool compares_bytes; /* set by the caller: arrays and objects are equal only if they are spelt alike */
+    bool is_doubtful;    /* a filter has a pattern that regex.h does not support */
 } json_found;
 static inline void json_found_free(json_found *f) { free(f->at); }
 

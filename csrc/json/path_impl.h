@@ -45,7 +45,7 @@ typedef struct term {
 #define FEW 6
 
 struct json_path {
-    bool old;
+    bool old, has_unsupported_pattern;
     uint32_t first; /* index of the first step */
     step *steps;
     item *items;

@@ -41,7 +41,7 @@ typedef struct parser {
     json_regex *out;
     node *nodes;
     uint32_t n, cap, depth, written;
-    bool bad, any_case, dot_all, multi_line;
+    bool bad, is_unsupported, any_case, dot_all, multi_line;
 } parser;
 
 static void *grow_array(void *p, uint32_t n, uint32_t *cap, size_t size)
@@ -89,6 +89,7 @@ static void add_range(parser *s, uint32_t from, uint32_t to)
 static void add_chars(parser *s, uint32_t from, uint32_t to)
 {
     add_range(s, from, to);
+    s->is_unsupported |= s->any_case && to >= 0x80;
     for (uint32_t shift = 0; s->any_case && shift < 2; shift++) { /* add the other case of the range's letters */
         uint32_t low = shift ? 'a' : 'A', high = low + 25;
         uint32_t a = from > low ? from : low, b = to < high ? to : high;
@@ -190,6 +191,7 @@ static uint32_t parse_escape(parser *s)
         s->p++;
         return (uint8_t)stand_for[which - letters];
     }
+    s->is_unsupported |= c == 'p' || c == 'P';
     s->bad |= is_word_char(c) && c < 0x80;
     return next_char(&s->p);
 }
@@ -282,6 +284,7 @@ static uint32_t parse_group(parser *s)
                 s->dot_all = *s->p == 's' ? on : s->dot_all;
                 s->multi_line = *s->p == 'm' ? on : s->multi_line;
                 on &= *s->p != '-';
+                s->is_unsupported |= memchr("uUxR", *s->p, 4) != NULL;
                 s->bad |= !memchr("ism-", *s->p, 4);
             }
             s->bad |= s->p == s->end;
@@ -346,6 +349,7 @@ static uint32_t parse_repeat_count(parser *s)
     s->bad |= s->p == s->end || *s->p < '0' || *s->p > '9';
     for (; s->p < s->end && *s->p >= '0' && *s->p <= '9' && !s->bad; s->p++) {
         n = n * 10 + (*s->p - '0');
+        s->is_unsupported |= n > REPEAT_MAX;
         s->bad |= n > REPEAT_MAX;
     }
     return n;
@@ -380,6 +384,7 @@ static uint32_t parse_alternation(parser *s)
 {
     uint32_t all = UINT32_MAX;
     s->bad |= ++s->depth > DEPTH_MAX;
+    s->is_unsupported |= s->depth > DEPTH_MAX;
     do {
         uint32_t branch = add_node(s, (node){.what = EMPTY});
         while (!s->bad && s->p < s->end && *s->p != '|' && *s->p != ')') {
@@ -451,18 +456,20 @@ static void compile_node(parser *s, uint32_t i)
     }
 }
 
-json_regex *json_regex_new(const nd_arg *text)
+json_regex *json_regex_new(const nd_arg *text, bool *is_unsupported)
 {
     json_regex *out = calloc(1, sizeof *out);
     ND_ASSERT(out);
     parser s = {.p = text->ptr, .end = text->ptr + text->len, .out = out, .bad = text->len > TEXT_MAX};
     uint32_t all = s.bad ? 0 : parse_alternation(&s);
     s.bad |= s.p != s.end;
+    const bool is_parsed = !s.bad;
     if (!s.bad)
         compile_node(&s, all);
     if (!s.bad)
         emit_instruction(&s, (op){.what = OP_MATCH});
     free(s.nodes);
+    *is_unsupported |= s.is_unsupported || text->len > TEXT_MAX || (is_parsed && s.bad);
     if (!s.bad)
         return out;
     json_regex_free(out);

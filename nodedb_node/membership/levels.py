@@ -46,8 +46,11 @@ PROMETHEUS = 13
 
 # These wait until an upgrade from the last release is finished.
 JSON_ARRAY_REPLIES = 15  # searches in DIALECT 3 return all values of a path: csrc/commands/cmd_search.c
+JSON_FILTERS = 15  # writes compare objects by value, and refuse unsupported patterns: csrc/json/find.c
 KEPT_RULES = 15  # a rename that would end a compaction rule is refused: csrc/commands/cmd_generic.c
 KEY_JOURNALS = 15  # KEYS, DBSIZE and dumps show one moment: workers/frontend/snapshots.py
+PAUSED_NODES = 15  # CLIENT PAUSE reaches all nodes: workers/frontend/handlers/clients.py
+RULE_STARTS = 15  # a new compaction rule leaves earlier samples out: csrc/commands/series/series.h
 SPARED_TABLES = 15  # flushes and eviction leave the rows of SQL tables alone: csrc/store/table_usage.h
 SQL_OBJECTS = 15  # databases, and other definitions that the last release would misread: workers/engines/sql/ddl
 SQL_COMMANDS = 15  # an SQL transaction can include Redis commands: workers/engines/sql/txn/effects.py

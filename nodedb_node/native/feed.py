@@ -42,6 +42,9 @@ class ChangeFeed:
         """The number of queued changes of all indexes."""
         return int(lib.nd_engine_feed_unsent(self._handle, self.number))
 
+    def queue_expired_fields(self, now_ms: int) -> None:
+        lib.nd_engine_feed_queue_expired_fields(self._handle, self.number, now_ms)
+
     def noted(self, place: int) -> int:
         """The number of changes that were ever queued for this place."""
         return int(lib.nd_engine_feed_noted(self._handle, self.number, place))

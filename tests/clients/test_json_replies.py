@@ -106,7 +106,6 @@ def test_a_document_stays_within_its_bounds(harness: Harness) -> None:
         ("[[:alpha:]]{3}", "ab1", False),
         ("(x+x+)+y", "x" * 5000, False),  # which a search that goes back would never end
         ("(", "(", False),
-        ("(a{1000}){1000}", "a", False),
     ],
 )
 def test_patterns_in_filters(harness: Harness, pattern: str, text: str, matches: bool) -> None:
@@ -115,6 +114,31 @@ def test_patterns_in_filters(harness: Harness, pattern: str, text: str, matches:
     found = b"[%s]" % quoted if matches else b"[]"
     path = f"$[?(@ =~ {json.dumps(pattern, ensure_ascii=False)})]".encode()
     assert harness.run(b"JSON.GET", b"k", path) == b"$%d\r\n%s\r\n" % (len(found), found)
+
+
+@pytest.mark.parametrize("pattern", ["(?i)élan", "\\p{L}", "(?x)a", "(a{1000}){1000}"])
+def test_an_unsupported_pattern_is_refused(harness: Harness, pattern: str) -> None:
+    quoted = json.dumps(pattern, ensure_ascii=False)
+    harness.run(b"JSON.SET", b"k", b"$", f'[{{"text":"Élan","pattern":{quoted}}}]'.encode())
+    for command in b"JSON.GET", b"JSON.DEL":
+        for operand in quoted, "@.pattern":
+            assert harness.run(command, b"k", f"$[?(@.text =~ {operand})]".encode()).startswith(b"-ERR this pattern")
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "are_equal"),
+    [
+        ('{"x":1,"y":[2,{"p":3,"q":4}]}', '{"y":[2,{"q":4,"p":3}],"x":1}', True),
+        ("[1,2]", "[1.0,2]", True),
+        ("[1,2]", "[2,1]", False),
+        ("[1]", "[1,1]", False),
+        ('{"x":1}', '{"y":1}', False),
+        ("[]", "{}", False),
+    ],
+)
+def test_filters_compare_containers_by_value(harness: Harness, a: str, b: str, are_equal: bool) -> None:
+    harness.run(b"JSON.SET", b"k", b"$", f'[{{"a":{a},"b":{b}}}]'.encode())
+    assert harness.run(b"JSON.DEL", b"k", b"$[?(@.a == @.b)]") == b":%d\r\n" % are_equal
 
 
 def test_documents_are_keys_like_others(harness: Harness) -> None:

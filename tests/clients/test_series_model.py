@@ -262,3 +262,16 @@ def test_a_damaged_dump_is_refused_or_is_a_series(harness: Harness, seed: str) -
         if harness.run(b"RESTORE", b"{d}2", b"0", signed) == b"+OK\r\n":
             times = [row[0] for row in rows(harness, "TS.RANGE", "{d}2", "-", "+")]
             assert times == sorted(set(times))
+
+
+@pytest.mark.parametrize(("later", "counts"), [([5], [1]), ([], []), ([3, 5], [4])])
+def test_a_new_rule_leaves_earlier_samples_out_unless_one_comes_between_them(harness, later, counts) -> None:
+    run(harness, "DEL", "{n}raw", "{n}counts")
+    run(harness, "TS.CREATE", "{n}counts")
+    for ts in 2, 4:
+        run(harness, "TS.ADD", "{n}raw", ts, 1)
+    assert run(harness, "TS.CREATERULE", "{n}raw", "{n}counts", "AGGREGATION", "count", 10) == "OK"
+    for ts in *later, 10, 11, 20:
+        run(harness, "TS.ADD", "{n}raw", ts, 1)
+    samples = run(harness, "TS.RANGE", "{n}counts", "-", "+")
+    assert [(ts, int(value)) for ts, value in samples] == [*((0, count) for count in counts), (10, 2)]

@@ -335,6 +335,10 @@ def test_search_procedures():
     assert graph("CALL db.idx.fulltext.queryNodes('Doc', 'fox') YIELD node RETURN node.text") == [("red fox",)]
     nearest = "CALL db.idx.vector.queryNodes('Doc', 'v', 1, vecf32([0, 3])) YIELD node AS d, score RETURN d.text, score"
     assert graph(nearest) == [("dog", 2.0)]
+    search = " WITH count(*) AS n CALL db.idx.fulltext.queryNodes('Doc', 'fox') YIELD node RETURN node.text"
+    assert graph("MATCH (d:Doc) SET d.other = 1, d.v = vecf32([1, 1])" + search) == [("red fox",)]
+    with pytest.raises(GraphError, match="an index that it has changed"):
+        graph("CREATE (:Doc {text: 'grey fox'})" + search)
     graph("CALL db.idx.fulltext.drop('Doc')")
     assert graph("CALL db.indexes() YIELD types") == [({"v": ["VECTOR"]},)]
 

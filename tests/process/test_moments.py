@@ -2,11 +2,13 @@
 
 import re
 import socket
+import time
 
 import pytest
 import redis
 
 from tests.process.moments import ENDS, assert_reads_see_whole_transactions, repeating
+from tests.process.node import wait_for
 from tools.support.raw import encode
 
 pytestmark = pytest.mark.process
@@ -80,3 +82,28 @@ def test_a_rename_that_would_end_a_rule_is_refused(clients):
             client.rename(key, f"{key}new")
     client.ts().deleterule(*ENDS)
     assert all(client.rename(key, f"{key}new") for key in ENDS)
+
+
+def test_search_and_sql_see_no_expired_field(clients):
+    _, client = clients
+    ask, keys = client.execute_command, [f"offer:{number}" for number in range(200)]
+
+    def sums():
+        return ask("FT.SEARCH", "offers", "@price:[1 1]")[0], ask("SQL", "SELECT count(price) FROM offers")[-1][0]
+
+    ask("FT.CREATE", "offers", "PREFIX", 1, "offer:", "SCHEMA", "price", "NUMERIC")
+    ask("SQL", "CREATE TABLE offers (price bigint, name text) WITH (prefix = 'offer:')")
+    expiry_ms = int(time.time() * 1000) + 2000
+    pipeline = client.pipeline(transaction=False)
+    for number, key in enumerate(keys):
+        pipeline.hset(key, mapping={"price": 1, "name": key})
+        pipeline.hpexpireat(key, expiry_ms + number % 2 * 10**9 - number, "price")
+    pipeline.set("expired", 1, pxat=expiry_ms + 10).execute()
+    wait_for(sums, "the sidecars")
+    client.client_pause(600_000, all=False)  # so that nothing is deleted
+    try:
+        wait_for(lambda: not client.exists("expired"), "the expiry")
+        assert sums() == (100, 100)
+    finally:
+        client.client_unpause()
+    ask("SQL", "DROP TABLE offers")

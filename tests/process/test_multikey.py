@@ -220,9 +220,10 @@ def test_a_script_makes_a_rule_within_a_slot_and_feeds_one_to_another_slot(clien
     make_rule(client, "raw", "far")
     client.execute_command("TS.CREATE", "{raw}near")
     assert send(client, "TS.CREATERULE", "raw", "{raw}near", "AGGREGATION", "max", 10) == "OK"
+    send(client, "TS.ADD", "raw", 2, 3)
     send(client, "TS.ADD", "raw", 11, 7)
-    assert client.execute_command("TS.RANGE", "{raw}near", "-", "+") == [[0, "5"]]
-    wait_for(lambda: client.execute_command("TS.RANGE", "far", "-", "+") == [[0, "5"]], "the far bucket")
+    assert client.execute_command("TS.RANGE", "{raw}near", "-", "+") == [[0, "3"]]
+    wait_for(lambda: client.execute_command("TS.RANGE", "far", "-", "+") == [[0, "8"]], "the far bucket")
 
 
 @every_way

@@ -89,8 +89,9 @@ def test_a_bucket_that_ends_behind_once_reaches_a_series_elsewhere(node: Node) -
     with redis.Redis(port=node.port, decode_responses=True) as link:
         link.flushall()
         link.ts().create("sums0")
-        link.ts().add("raw0", 1, 5)
+        link.ts().create("raw0")
         link.ts().createrule("raw0", "sums0", "sum", 100)
+        link.ts().add("raw0", 1, 5)
         now = f"{link.time()[0] * 1000:012x}"
         link.execute_command("ONCE", f"{now[:8]}-{now[8:]}-7def-8123-456789abcdef", "TS.ADD", "raw0", 100, 1)
         wait_for(lambda: link.ts().range("sums0", "-", "+"), "the bucket")

@@ -6,11 +6,12 @@ cut. Invariant: every request gets exactly one reply. Does I/O: it waits.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgspec
 
+from nodedb_node.clocks.system import now_us
 from nodedb_node.errors import Kind, unreachable_error
 from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import documents
@@ -18,7 +19,15 @@ from nodedb_node.native.engine import Engine
 from workers import resp
 from workers.engines.registry import EngineCatalog
 from workers.frontend.local_admin import LocalAdmin
-from workers.frontend.requests import DECODER, ApplySharedDocument, BroadcastSharedDocument, Request, VersionedRequest
+from workers.frontend.requests import (
+    DECODER,
+    ApplySharedDocument,
+    BroadcastSharedDocument,
+    Pause,
+    PauseNode,
+    Request,
+    VersionedRequest,
+)
 from workers.frontend.shared_documents import await_notifications
 from workers.frontend.versioned_requests import serve_versioned
 from workers.sidecar.router import Router
@@ -38,6 +47,7 @@ class RelaySessions(Protocol):
     local_admin: LocalAdmin
 
     def flush(self) -> None: ...
+    async def ask(self, workers: Iterable[int], question: Request, answer: Any) -> list[Any]: ...
 
 
 class RemoteWorkers(Protocol):
@@ -104,6 +114,10 @@ class RequestRelay:
         request = cast(Routed, question)
         if request.share.node != self._host.boot.node_number:
             return await self._forward_to_share(request, may_relay=is_own)
+        if isinstance(request, PauseNode):
+            until_us = min(now_us() + request.duration_ms * 1000, (1 << 63) - 1)
+            await self._sessions.ask(range(self._host.boot.workers), Pause(request.what, until_us), None)
+            return None
         if isinstance(request, VersionedRequest):
             return await serve_versioned(
                 request, self._sessions.local_admin.shared[documents.SCHEMAS], self._router.answer

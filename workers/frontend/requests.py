@@ -212,6 +212,14 @@ class CloseKeyJournal(Struct, frozen=True, tag="close-journal"):
 SnapshotRequest = CountKeys | OpenKeyJournal | TakeChangedKeys | CloseKeyJournal
 
 
+class PauseNode(Struct, frozen=True, tag="pause-node"):
+    """Pauses the clients of all workers of the share's node. Reply: null."""
+
+    what: int
+    duration_ms: int
+    share: Share
+
+
 class VersionedRequest(Struct, frozen=True, tag="versioned"):
     """A search or SQL request with its sender's catalog version. versioned_requests.py describes the reply."""
 
@@ -245,4 +253,6 @@ Request = (
 )
 
 # Decodes any request between workers, including those that an engine declares.
-DECODER: Decoder[Request | Routed] = Decoder(Union[(Request, SnapshotRequest, VersionedRequest, *engines.REQUESTS)])
+DECODER: Decoder[Request | Routed] = Decoder(
+    Union[(Request, SnapshotRequest, PauseNode, VersionedRequest, *engines.REQUESTS)]
+)

@@ -463,6 +463,7 @@ class Sidecar(Generic[D]):
         if self._feed.check_replicas(vshards, since_us) != CURRENT:
             raise Refused(MOVED)
         self.require_responsive()
+        self._feed.queue_expired_fields(self._host.time_ms())
         if not self._opened or self.unsent_changes or self._feed.unscanned_vshards():
             await self._wait_until_sent(places, vshards, is_optional)
             if self._feed.check_replicas(vshards, since_us) != CURRENT:  # their rows may have left during the wait

@@ -84,9 +84,11 @@ class Sharing:
     def withdraw_confirmation(self) -> None:
         self._own.confirmed = 0
 
-    def is_confirmed(self, worker: int) -> bool:
+    def is_confirmed(self, worker: int, now_ms: int) -> bool:
         """Whether the shared process has all of that worker's changes, for the declarations that this one knows."""
         row = self._rows[worker]
+        if 0 < row.field_due_ms <= now_ms:
+            return False
         return bool(row.catalog == self._own.catalog and 0 < row.confirmed == row.changes)
 
     async def confirm(self, link: Link) -> None:

@@ -1,6 +1,8 @@
 /* document.c: see document.h. */
 #include "commands/json/document.h"
 
+#include "commands/old_entries.h"
+
 static void load_document_row(document *d)
 {
     nd_cmd *c = d->c;
@@ -26,10 +28,13 @@ void document_eval_path(document *d, const nd_arg *path)
     json_path_free(d->path);
     d->text = *path;
     d->path = json_path_new(path, error);
+    const bool is_old = d->found.compares_bytes = old_entry_has_loose_filters(d->c->level);
     if (!d->path)
         (path->len > JSON_PATH_BYTES_MAX ? cmd_refuse : cmd_error)(d->c, error);
     else if (d->p && !json_find(d->path, d->p, &d->found))
         cmd_refuse(d->c, "ERR this path looks at too many values: name more of the way to them");
+    else if (d->p && d->found.is_doubtful && !is_old)
+        cmd_refuse(d->c, "ERR this pattern is too large, or has \\p, an unsupported flag, or (?i) beyond ASCII");
 }
 
 document document_open(nd_cmd *c, uint32_t key, uint32_t path)

@@ -366,7 +366,7 @@ static void create_cross_vshard_rule(nd_cmd *c, series *from, const series_rule 
     series_outbox_clear(c, &from->h.key, &r->to); /* drop the updates of an earlier rule */
     series_drop_rule(c, from, &r->to);
     series_extra x = series_extra_with_valid_rules(c, from);
-    x.rules[x.n_rules++] = *r; /* the array has one spare slot */
+    x.rules[x.n_rules++] = series_start_rule(c, from, *r); /* the array has one spare slot */
     series_save_meta(c, from, &x);
     series_extra_free(&x);
     cmd_reply_ok(c);
@@ -388,7 +388,7 @@ static void cmd_ts_createrule(nd_cmd *c)
     series_extra x = series_extra_with_valid_rules(c, &from), y = series_extra_with_valid_rules(c, &to);
     check_rule_conflicts(c, &from, &x, &to, &y);
     if (!cmd_stopped(c)) {
-        x.rules[x.n_rules++] = r; /* the array has one spare slot */
+        x.rules[x.n_rules++] = series_start_rule(c, &from, r); /* the array has one spare slot */
         y.source = c->argv[1];
         if (series_save_meta(c, &from, &x))
             series_save_meta(c, &to, &y);

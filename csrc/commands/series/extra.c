@@ -1,10 +1,12 @@
 /* extra.c: the meta data of a series, with its labels and rules (series.h).
  *
  * After series_meta: u16 labels, each u32 length and bytes of its name and of its value; then, if there are some, as
- * series_meta says, the rules: i64 bucket, i64 alignment, u8 aggregator, u32 length and bytes of the key; and the
- * source, as u32 length and bytes, and u64 `filled`.
+ * series_meta says, the rules: i64 bucket, i64 alignment, u8 aggregator, an i64 start if that has HAS_START, u32
+ * length and bytes of the key; and the source, as u32 length and bytes, and u64 `filled`.
  */
 #include "commands/series/series.h"
+
+#define HAS_START 0x80
 
 static const nd_arg meta_key = {(const uint8_t *)"", 1};
 
@@ -61,6 +63,9 @@ bool series_extra_read(const series_meta *meta, const uint8_t *bytes, uint32_t l
         read_bytes(&r, &x->rules[i].bucket_ms, 8);
         read_bytes(&r, &x->rules[i].align_ms, 8);
         read_bytes(&r, &x->rules[i].kind, 1);
+        if (x->rules[i].kind & HAS_START)
+            read_bytes(&r, &x->rules[i].start_ms, 8);
+        x->rules[i].kind &= HAS_START - 1;
         x->rules[i].to = read_text(&r);
     }
     if (meta->derived) {
@@ -118,7 +123,9 @@ void series_extra_write(nd_reply *to, series_meta *meta, const series_extra *x)
     for (uint32_t i = 0; i < x->n_rules; i++) {
         nd_reply_raw(to, &x->rules[i].bucket_ms, 8);
         nd_reply_raw(to, &x->rules[i].align_ms, 8);
-        nd_reply_raw(to, &x->rules[i].kind, 1);
+        nd_reply_raw(to, &(uint8_t){x->rules[i].kind | (x->rules[i].start_ms ? HAS_START : 0)}, 1);
+        if (x->rules[i].start_ms)
+            nd_reply_raw(to, &x->rules[i].start_ms, 8);
         put_text(to, &x->rules[i].to);
     }
     if (meta->derived) {

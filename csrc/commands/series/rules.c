@@ -1,6 +1,7 @@
 /* rules.c: see rules.h. */
 #include "commands/series/rules.h"
 
+#include "commands/old_entries.h"
 #include "commands/series/cold.h"
 #include "commands/series/outbox.h"
 #include "store/rowhash.h"
@@ -35,10 +36,37 @@ int64_t series_bucket_last_time(const series_rule *r, int64_t begin)
     return last;
 }
 
+static bool is_first_bucket(const series_rule *r, int64_t ts)
+{
+    return r->start_ms && range_bucket_start(ts, r->bucket_ms, r->align_ms) ==
+                              range_bucket_start(r->start_ms - 1, r->bucket_ms, r->align_ms);
+}
+
+series_rule series_start_rule(const nd_cmd *c, series *s, series_rule r)
+{
+    const sample last = series_last_sample(s);
+    if (last.known && last.ts < INT64_MAX && !old_entry_aggregates_earlier_samples(c->level))
+        r.start_ms = last.ts + 1;
+    return r;
+}
+
+/* A sample before a rule's start makes it use its whole first bucket, as Redis does. */
+static void forget_passed_starts(nd_cmd *c, series *s, series_extra *x, int64_t ts)
+{
+    bool has_changed = false;
+    for (uint32_t i = 0; i < x->n_rules; i++)
+        if (ts < x->rules[i].start_ms && is_first_bucket(&x->rules[i], ts)) {
+            x->rules[i].start_ms = 0;
+            has_changed = true;
+        }
+    if (has_changed)
+        series_save_meta(c, s, x);
+}
+
 void series_compute_buckets(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last, uint64_t max,
                             range_rows *rows)
 {
-    const range_options o = {.from = first,
+    const range_options o = {.from = is_first_bucket(r, first) ? r->start_ms : first,
                              .to = series_bucket_last_time(r, last),
                              .with_expired = !series_uses_legacy_semantics(c),
                              .count = max,
@@ -126,10 +154,12 @@ bool series_rules_can_delete_without_archive(nd_cmd *c, series *s, sample last, 
 
 void series_rules_on_sample_added(nd_cmd *c, series *s, sample last, int64_t ts, bool added)
 {
-    if (!s->meta.rules || !last.known || !(added || s->meta.retention_ms))
+    if (!s->meta.rules || !(added || s->meta.retention_ms))
         return;
     series_extra x = series_load_extra(s);
-    for (uint32_t i = 0; i < x.n_rules && !c->fatal; i++) {
+    if (added)
+        forget_passed_starts(c, s, &x, ts);
+    for (uint32_t i = 0; i < x.n_rules && last.known && !c->fatal; i++) {
         const series_rule *r = &x.rules[i];
         const int64_t at = range_bucket_start(ts, r->bucket_ms, r->align_ms);
         const int64_t open = range_bucket_start(last.ts, r->bucket_ms, r->align_ms);

@@ -31,6 +31,7 @@ const series_rule *series_rule_for_target(const series_extra *x, const nd_arg *t
 void series_drop_rule(nd_cmd *c, series *s, const nd_arg *target);
 /* Returns the last time that belongs to the bucket. */
 int64_t series_bucket_last_time(const series_rule *r, int64_t begin);
+series_rule series_start_rule(const nd_cmd *c, series *s, series_rule r); /* returns a new rule with its start */
 /* Computes the rule's buckets that begin in [first, last]. Yields one row per non-empty bucket, up to `max`. */
 void series_compute_buckets(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last, uint64_t max,
                             range_rows *rows);

@@ -56,7 +56,8 @@ void series_open_existing(nd_cmd *c, uint32_t i, series *s);
 typedef struct series_rule { /* buckets of this series become samples of another one */
     nd_arg to;               /* the target's key, with its database prefix */
     int64_t bucket_ms, align_ms;
-    uint8_t kind; /* aggregator */
+    uint8_t kind;     /* aggregator */
+    int64_t start_ms; /* its first bucket's samples before this time are older than the rule, and are left out; or 0 */
 } series_rule;
 
 typedef struct series_extra {

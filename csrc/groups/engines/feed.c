@@ -8,6 +8,7 @@
 #include "base/slot.h"
 #include "commands/hash.h"
 #include "engine/entry.h"
+#include "groups/engines/field_timers.h"
 #include "groups/queues/parking.h"
 #include "groups/rows/run.h"
 #include "json/path.h"
@@ -47,6 +48,7 @@ struct followed {
     uint32_t place;
     uint64_t bit; /* in sets of indexes */
     key_queue queue;
+    field_timers timers;
     followed *next; /* in the list that begins at feed.first */
 };
 
@@ -57,6 +59,8 @@ struct feed_prefix {
     uint32_t place;
     uint32_t parent; /* index of the nearest earlier entry whose text is a prefix of this one's, or NO_PREFIX */
 };
+
+static int64_t earlier_time(int64_t a, int64_t b) { return a == 0 || (b != 0 && b < a) ? b : a; } /* 0 = never */
 
 /* ---- index declarations ---- */
 
@@ -71,6 +75,7 @@ static void free_declaration(followed *f)
     free(f->queue.waiting.p);
     free(f->queue.taking.p);
     free(f->queue.table);
+    field_timers_free(&f->timers);
     free(f);
 }
 
@@ -423,7 +428,7 @@ static void add_field(bytes *out, uint32_t number, uint8_t kind, const void *val
 }
 
 static int read_hash(nd_engine *e, bytes *out, const followed *f, uint32_t vshard, const nd_arg *key, int64_t now_ms,
-                     int64_t *expire_ms)
+                     int64_t *expire_ms, int64_t *field_ms)
 {
     nd_coll h;
     nd_place at;
@@ -432,9 +437,15 @@ static int read_hash(nd_engine *e, bytes *out, const followed *f, uint32_t vshar
         return fatal;
     *expire_ms = h.expire_ms;
     const size_t begun = out->len;
-    for (uint32_t i = 0; i < f->fields_n; i++)
-        if (nd_coll_find(&h, ND_TREE_MAIN, &f->fields[i], &at) && hash_field_is_live(&h, now_ms, &at.elem))
-            add_field(out, i, RECORD_TEXT, at.elem.val.ptr, at.elem.val.len);
+    for (uint32_t i = 0; i < f->fields_n; i++) {
+        if (!nd_coll_find(&h, ND_TREE_MAIN, &f->fields[i], &at))
+            continue;
+        const int64_t time_ms = hash_strip_expiry(&h, &at.elem);
+        if (time_ms && time_ms <= now_ms)
+            continue;
+        add_field(out, i, RECORD_TEXT, at.elem.val.ptr, at.elem.val.len);
+        *field_ms = earlier_time(*field_ms, time_ms);
+    }
     if (f->empty && out->len == begun)
         add_field(out, 0, RECORD_NONE, NULL, 0);
     return fatal;
@@ -511,24 +522,55 @@ static int read_json(nd_engine *e, bytes *out, const followed *f, uint32_t vshar
     return 0;
 }
 
-/* Appends a feed record with the key's current indexed fields, for the index at position `place`. */
-static void append_record(nd_engine *e, feed *d, uint32_t place, uint32_t vshard, const nd_arg *key, int64_t now_ms)
+/* Appends a feed record with the key's current indexed fields, for the index at position `place`. Returns when the
+ * first of them expires, or 0. */
+static int64_t append_record(nd_engine *e, feed *d, uint32_t place, uint32_t vshard, const nd_arg *key, int64_t now_ms)
 {
     const followed *f = d->indexes[place];
     const size_t begun = d->out.len;
-    int64_t expire_ms = 0;
+    int64_t expire_ms = 0, field_ms = 0;
     uint8_t *p = bytes_reserve(&d->out, RECORD_HEADER + (size_t)key->len);
     put16(p + 4, (uint16_t)place);
     put16(p + 6, (uint16_t)vshard);
     put32(p + 16, key->len);
     memcpy(p + RECORD_HEADER, key->ptr, key->len);
     d->out.len += RECORD_HEADER + key->len;
-    const int rc = (f->type == ND_TYPE_JSON ? read_json : read_hash)(e, &d->out, f, vshard, key, now_ms, &expire_ms);
+    const int rc = f->type == ND_TYPE_JSON ? read_json(e, &d->out, f, vshard, key, now_ms, &expire_ms)
+                                           : read_hash(e, &d->out, f, vshard, key, now_ms, &expire_ms, &field_ms);
     if (rc != ND_STORE_DEFERRED) /* fetch_large_rows drops such a record */
         store_failed(e, rc);
     p = d->out.p + begun;
     put32(p, (uint32_t)(d->out.len - begun));
     memcpy(p + 8, &expire_ms, 8);
+    return field_ms;
+}
+
+/* Appends a record that the index will apply. */
+static void send_record(nd_engine *e, feed *d, uint32_t place, uint32_t vshard, const nd_arg *key, int64_t now_ms)
+{
+    nd_feed_row *row = &e->m->feeds[d - e->feed];
+    const int64_t field_ms = append_record(e, d, place, vshard, key, now_ms);
+    field_timers_set(&d->indexes[place]->timers, vshard, key, field_ms);
+    row->field_due_ms = earlier_time(row->field_due_ms, field_ms);
+}
+
+void nd_engine_feed_queue_expired_fields(nd_engine *e, uint32_t of, int64_t now_ms)
+{
+    feed *d = &e->feed[of];
+    nd_feed_row *row = &e->m->feeds[of];
+    int64_t next_ms = 0;
+    if (row->field_due_ms == 0 || row->field_due_ms > now_ms)
+        return;
+    for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++) {
+        followed *f = d->indexes[i];
+        for (field_timer *due; f && (due = field_timers_take_due(&f->timers, now_ms)) != NULL; free(due)) {
+            if (!f->scans[due->vshard] || d->scanning == due->vshard) /* otherwise the scan will read it */
+                queue_changed_key(d, f, due->vshard, &(nd_arg){due->key, due->len});
+            row->changes++;
+        }
+        next_ms = earlier_time(next_ms, f ? field_timers_next_ms(&f->timers) : 0);
+    }
+    __atomic_store_n(&row->field_due_ms, next_ms, __ATOMIC_RELEASE); /* after `changes`, for other workers */
 }
 
 void nd_engine_feed_changed_records(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *keys,
@@ -591,7 +633,7 @@ static void append_scanned_records(nd_engine *e, feed *d, const bytes *keys, int
             const size_t begun = d->out.len;
             if (!is_scanning_for(d, d->indexes[d->prefixes[i].place]))
                 continue;
-            append_record(e, d, d->prefixes[i].place, d->scanning, &key, now_ms);
+            send_record(e, d, d->prefixes[i].place, d->scanning, &key, now_ms);
             put16(d->out.p + begun + 6, (uint16_t)(d->scanning | RECORD_SCANNED));
         }
         at += 4 + key.len;
@@ -624,8 +666,12 @@ static void begin_scan(feed *d, uint32_t vshard)
 {
     d->scanning = vshard;
     d->cursor = 0;
-    if (d->scans[vshard] & SCAN_ANEW)
-        append_vshard_reset(d, vshard);
+    if (!(d->scans[vshard] & SCAN_ANEW))
+        return;
+    append_vshard_reset(d, vshard);
+    for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++)
+        if (d->indexes[i] && d->indexes[i]->timers.by_vshard[vshard])
+            field_timers_drop_vshards(&d->indexes[i]->timers, d->indexes[i]->scans);
 }
 
 static void end_scan(feed *d)
@@ -779,7 +825,7 @@ void nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64
         d->first = f->next;
         if (f->queue.n)
             give_turn(d, f);
-        append_record(e, d, f->place, get16(entry), &(nd_arg){entry + KEY_HEADER, get32(entry + 2)}, now_ms);
+        send_record(e, d, f->place, get16(entry), &(nd_arg){entry + KEY_HEADER, get32(entry + 2)}, now_ms);
     }
     for (uint32_t looked = 1; rows && looked && d->out.len < OUT_BYTES && !e->fatal;) {
         looked = scan_next_rows(e, d, now_ms);

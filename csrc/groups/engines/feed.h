@@ -26,6 +26,8 @@
 int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *p, uint64_t n);
 int nd_feed_is_valid(const uint8_t *p, uint64_t n); /* whether nd_engine_feed_open would accept the declaration */
 uint64_t nd_engine_feed_unsent(const nd_engine *e, uint32_t of); /* returns the number of changes in all queues */
+/* Queues the hashes that were sent with a field which has expired since. A query calls it first. */
+void nd_engine_feed_queue_expired_fields(nd_engine *e, uint32_t of, int64_t now_ms);
 /* These return how many changes were ever queued for the index at position `place`, and how many have left its queue. */
 uint64_t nd_engine_feed_noted(const nd_engine *e, uint32_t of, uint32_t place);
 uint64_t nd_engine_feed_taken(const nd_engine *e, uint32_t of, uint32_t place);

@@ -177,8 +177,8 @@ class SearchService:
 
     async def _catch_up_together(self, number: int, vshards: bytes, joined: list[Share], since_us: int) -> Link:
         """Like `_catch_up`, also for these workers that share the process. In a cluster, each checks its replicas."""
-        is_alone = not self._host.boot.others
-        behind = [share for share in joined if not (is_alone and self._sharing.is_confirmed(share.worker))]
+        is_alone, now_ms = not self._host.boot.others, self._host.time_ms()
+        behind = [share for share in joined if not (is_alone and self._sharing.is_confirmed(share.worker, now_ms))]
         own = self._catch_up(number, vshards, since_us)
         if not behind:
             return await own

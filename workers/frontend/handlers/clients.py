@@ -1,17 +1,21 @@
 """Commands about other connections: CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK, and also CLIENT REPLY.
 
-Each sends a request to all workers of the node. Invariant: a client that kills itself gets its reply first.
+Each sends a request to all workers of the node, and a pause also to other nodes. Invariant: a client that kills itself
+gets its reply first. Does I/O: it waits.
 """
 
-from nodedb_node.clocks.system import now_us
+import asyncio
+
 from nodedb_node.errors import Kind
+from nodedb_node.membership import levels
 from nodedb_node.native import clients as native
 from workers import resp
 from workers.engines.sql.wire import Disconnect
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.connection import client_id_of
-from workers.frontend.requests import ClientFilter, KillClients, ListClients, Pause, Unblock
+from workers.frontend.requests import ClientFilter, KillClients, ListClients, PauseNode, Unblock
+from workers.sidecar.wire import Share
 
 TYPES = {b"normal": "normal", b"pubsub": "pubsub", b"master": "master", b"replica": "replica", b"slave": "replica"}
 SYNTAX = resp.error(Kind.SYNTAX.value)
@@ -121,13 +125,23 @@ async def client_pause(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if timeout_ms < 0:
         return resp.error("ERR timeout is negative")
     what = native.PAUSE_WRITES if len(argv) == 4 and argv[3].lower() == b"write" else native.PAUSE_ALL
-    until_us = min(now_us() + timeout_ms * 1000, (1 << 63) - 1)
-    await ctx.query_all_workers(Pause(what, until_us), None)
-    return resp.OK
+    return await _set_pause(ctx, what, timeout_ms)
 
 
 async def client_unpause(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    await ctx.query_all_workers(Pause(native.PAUSE_NONE, 0), None)
+    return await _set_pause(ctx, native.PAUSE_NONE, 0)
+
+
+async def _set_pause(ctx: HandlerContext, what: int, duration_ms: int) -> bytes:
+    """The shared port stands for one Redis, so its pause covers all nodes."""
+    covers_all = ctx.shared_port and ctx.search.sidecar.cluster_apply_level >= levels.PAUSED_NODES
+    nodes = [ctx.node, *(other.number for other in ctx.snapshots.boot.others if covers_all)]
+    requests = (ctx.query_worker(0, PauseNode(what, duration_ms, Share(node, 0, b"")), None) for node in nodes)
+    outcomes = await asyncio.gather(*requests, return_exceptions=True)
+    if isinstance(outcomes[0], BaseException):
+        raise outcomes[0]
+    if silent := [node for node, outcome in zip(nodes, outcomes, strict=True) if outcome is not None]:
+        return resp.error(f"ERR {levels.format_nodes(silent)} did not answer: only the other nodes have obeyed")
     return resp.OK
 
 

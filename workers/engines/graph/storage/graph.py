@@ -230,6 +230,7 @@ class StoredGraph(GraphWriter):
         """Updates all search documents after the search index `number` was created, changed from `before`, or
         dropped."""
         self.changed_search = True
+        self._outdated_search.add(number)
         after = self.schema.search_indexes.get(number)
         for entities in self._scan_entities(index.entity, index.label):
             for entity, record in zip(entities, self.full_records(entities), strict=True):

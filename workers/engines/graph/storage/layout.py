@@ -79,6 +79,10 @@ def search_document_cell_key(owner: int, edge: int, index: int) -> Cell:
     return _DETAIL.pack(DOCUMENT, owner, edge, index)
 
 
+def index_of_search_document(cell: Cell) -> int:
+    return int(_DETAIL.unpack(cell)[-1])
+
+
 def postings_list_key(part: int, index: int, level: int, value: bytes) -> Cell:
     return _POSTINGS.pack(POSTINGS, part << PART_BITS, index, level) + value
 

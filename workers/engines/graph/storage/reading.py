@@ -59,6 +59,7 @@ class GraphReader:
         self._postings = postings.PendingPostings(changes)
         self._trees, self._sources = trees.PendingTreeEdits(changes), sources.EdgeSources(changes)
         self._deleted_records: dict[Entity, Record] = {}
+        self._outdated_search = set[int]()  # The search indexes whose documents this query has changed.
 
     # ---- names ----
 
@@ -356,6 +357,8 @@ class GraphReader:
     def _resolve_search_hits(self, index: Index, find: Callable[[], list[search.Hit]]) -> list[tuple[Entity, float]]:
         """Runs a search and returns its entities. Search sees the newest version, so hits absent from ours are
         dropped."""
+        if self.schema.index_number(index) in self._outdated_search:
+            raise GraphError("ERR a query cannot search an index that it has changed: search in another query")
         hits = self._changes.view.search_committed(find, self._check_deadline)
         of_edges, label = self.schema.scope_of_label(index.entity, index.label)
         cells = [edge_cell(EDGE, node, edge) if of_edges else cell_of(NODE, node) for (node, edge), _ in hits]

@@ -170,6 +170,7 @@ class GraphWriter(GraphReader):
                 if (held in before) != (held in after):
                     self._trees.buffer_edit(held[0], (held[1], id_, word), held in after)
             elif before.get(held) != after.get(held):
+                self._outdated_search.add(layout.index_of_search_document(held))
                 self._changes.replace(held, before.get(held), after.get(held))
             elif (held in before) != (held in after):
                 self._postings.buffer_change(held, id_, word if held in after else None)
