@@ -1,8 +1,9 @@
 """A random source for the real merge, and receivers that copy it, fetch its logs in pieces and die now and then.
 
 Consensus is taken for granted: each group has one log. The source writes plain commands, appends that join several
-groups, and transactions with locks, orders and slices, some of which are given up, sent twice or come late. Its groups
-split, also under open locks, and each has a clock that is off and jumps. It may be fenced and opened, as in a switch.
+groups, and transactions with locks, orders and slices, some of which are given up, sent twice or come late. Some are
+group steps. Its groups split, also under open locks, and each has a clock that is off and jumps.
+It may be fenced and opened, as in a switch.
 
 A lock covers some keys of its vShard, and writes to the others pass it. Each write appends its name to one key in each
 of its vShards. Every state that a receiver shows is checked:
@@ -18,7 +19,7 @@ from types import SimpleNamespace as Space
 
 import msgspec
 
-from nodedb_node.mirror.stream import records
+from nodedb_node.mirror.stream import group_steps, records
 from nodedb_node.mirror.stream.copying import LOCK, RowBatch, RowCopier
 from nodedb_node.mirror.stream.merge import CommittedEntry, GroupLogCursor, LeaderPosition, LogMerger, MergeBookmark
 from nodedb_node.mirror.stream.records import COMMAND, ENTRY, IN_SLICE, LENGTH, PAGE, RECORD, TX, InternalCommandId
@@ -53,7 +54,13 @@ def write(vshard, name):
 
 
 def order_bytes(vshards):
-    return b"".join(COMMAND.pack(vshard, 0, 0) for vshard in vshards)
+    """The participants after the first share a header if their number is odd."""
+    if len(vshards) % 2 == 0:
+        return b"".join(COMMAND.pack(vshard, 0, 0) for vshard in vshards)
+    commands = b"".join(2 * write(vshard, 0) for vshard in sorted(vshards[1:]))
+    return (
+        COMMAND.pack(vshards[0], 0, 0) + COMMAND.pack(min(vshards[1:]), records.RECORD_SPANS, len(commands)) + commands
+    )
 
 
 def encode_command(what, vshard, name, more=None):
@@ -66,9 +73,23 @@ def encode_command(what, vshard, name, more=None):
         fence = more in (b"close", b"open")
         inner = records.encode_fence_command(vshard, TOKEN, more) if fence else write(vshard, name) if more else b""
         return records.encode(InternalCommandId.SLICE, vshard, tx, inner)
+    if what == "locks":
+        locks = (group_steps.LOCK.pack(one | (one % 2) << group_steps.VSHARD_BITS) + bytes(one % 2 * 2) for one in more)
+        return records.encode(InternalCommandId.CLAIMS, vshard, tx, bytes(2), b"".join(locks))
+    if what == "slices":
+        return records.encode(InternalCommandId.SLICES, vshard, tx, b"", b"", b"".join(write(v, name) for v in more))
     if what == "order":
         return records.encode(InternalCommandId.ORDER, vshard, tx, order_bytes(more))
     return records.encode(InternalCommandId.CLAIM if what == "lock" else InternalCommandId.SETTLED, vshard, tx)
+
+
+def vshard_steps(commands, seed):
+    """Yields each command with its seed, and in place of a group step those of its vShards."""
+    for number, (what, vshard, name, *more) in enumerate(commands):
+        if what in ("locks", "slices"):
+            yield from (((what[:-1], one, name, True), group_steps.random_seed(seed, number, one)) for one in more[0])
+        else:
+            yield (what, vshard, name, *more), records.command_random_seed(seed, number)
 
 
 class Source:
@@ -99,10 +120,10 @@ class Source:
         index, time_ms, seed = self.end(group) + 1, self.now + group.off, self.rng.getrandbits(64)
         data = ENTRY.pack(8, 0, len(commands), time_ms << 16, seed) + b"".join(encode_command(*one) for one in commands)
         group.log.append(CommittedEntry(index, data, tuple(joined)))
-        for number, (what, vshard, name, *more) in enumerate(commands):
+        for (what, vshard, name, *more), own_seed in vshard_steps(commands, seed):
             last, open_ms = self.locks[vshard]
             if what == "write":
-                self.store(vshard, name, time_ms, records.command_random_seed(seed, number))
+                self.store(vshard, name, time_ms, own_seed)
             elif what == "lock" and not open_ms and last < name:
                 self.locks[vshard] = name, time_ms
             elif what == "order":
@@ -114,7 +135,7 @@ class Source:
                 if more[0] in (b"close", b"open"):
                     (self.fenced.add if more[0] == b"close" else self.fenced.discard)(vshard)
                 elif more[0]:
-                    self.store(vshard, name, open_ms, records.command_random_seed(seed, number))
+                    self.store(vshard, name, open_ms, own_seed)
         for vshard in range(group.first, group.stop):
             orders = dict(self.orders) if vshard == 0 else {}
             self.past[vshard].append((index, len(self.rows[vshard]), self.locks[vshard], orders))
@@ -204,17 +225,22 @@ class Source:
     def send(self, one, vshard):
         command = ("slice", vshard, one.tx, one.fence or vshard in one.writes)
         command = command if one.slicing else ("lock", vshard, one.tx)
+        group = self.group(vshard)
+        joined = [v for v in sorted(one.left) if self.group(v) is group and (v in one.writes or not one.slicing)]
+        joined = joined if vshard in joined and not one.fence and self.rng.random() < 0.5 else []
+        logged = (command[0] + "s", joined[0], one.tx, joined) if joined else command
         beside, name = [], next(self.names)
         for other in self.unlocked_vshards(self.group(vshard), name)[:1]:
             if self.rng.random() < 0.3:
                 beside.append(("write", other, name))
                 self.writes[name] = [other]
-        self.append(self.group(vshard), [*beside, command])
+        self.append(group, [logged, *beside] if joined and one.slicing else [*beside, logged])
         if one.slicing:
             self.late += [command, ("lock", vshard, one.tx)]
-        if one.slicing or self.locks[vshard][0] == one.tx:  # otherwise another lock is open, and it retries
-            one.left.remove(vshard)
-            one.held.append(vshard)
+        for sent in joined or [vshard]:
+            if one.slicing or self.locks[sent][0] == one.tx:  # otherwise another lock is open, and it retries
+                one.left.remove(sent)
+                one.held.append(sent)
 
     def finish(self):
         while self.active:

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
-from nodedb_node.mirror.stream import records
+from nodedb_node.mirror.stream import group_steps, records
 from nodedb_node.mirror.stream.records import (
     ENTRY,
     IN_SLICE,
@@ -101,9 +101,25 @@ class AtomicWrites(NamedTuple):
 
 
 class _QueuedEntry:
-    """A fetched and parsed log entry that waits to be merged."""
+    """A fetched and parsed log entry that waits to be merged.
 
-    __slots__ = ("commands", "data", "index", "joined", "level", "seed", "stamp", "tick", "time_ms")
+    In `commands`, each group step is replaced by its vShards' own steps, whose places are in `expanded`. `numbers` has
+    the number that each command has in the entry.
+    """
+
+    __slots__ = (
+        "commands",
+        "data",
+        "expanded",
+        "index",
+        "joined",
+        "level",
+        "numbers",
+        "seed",
+        "stamp",
+        "tick",
+        "time_ms",
+    )
 
     def __init__(self, entry: CommittedEntry, tick: int) -> None:
         self.index, self.data, self.joined = entry.index, entry.data, entry.joined
@@ -114,9 +130,31 @@ class _QueuedEntry:
             self.tick, self.commands = tick, records.parse_entry(entry.data)
             timed = self.commands and self.commands[0].id == InternalCommandId.TIME
             self.time_ms = int(self.argv(0)[1]) if timed else self.stamp >> 16
+        self.numbers: Sequence[int] = range(len(self.commands))
+        self.expanded = set[int]()
+        if any(command.id in group_steps.KINDS for command in self.commands):
+            self._expand_group_steps()
 
-    def argv(self, number: int) -> list[bytes]:
-        return records.parse_arguments(self.data, self.commands[number].begin)
+    def argv(self, place: int) -> list[bytes]:
+        return records.parse_arguments(self.data, self.commands[place].begin)
+
+    def slice_seed(self, place: int) -> int:
+        if place in self.expanded:
+            return group_steps.random_seed(self.seed, self.numbers[place], self.commands[place].vshard)
+        return records.command_random_seed(self.seed, self.numbers[place])
+
+    def _expand_group_steps(self) -> None:
+        data, commands, numbers = bytearray(self.data), list[EncodedCommand](), list[int]()
+        for number, command in enumerate(self.commands):
+            if command.id in group_steps.KINDS:
+                begin, first = len(data), len(commands)
+                data += b"".join(group_steps.expand(command.id, self.argv(number)))
+                commands += records.parse_commands(data, begin)
+                self.expanded.update(range(first, len(commands)))
+            else:
+                commands.append(command)
+            numbers += [number] * (len(commands) - len(numbers))
+        self.data, self.commands, self.numbers = bytes(data), commands, numbers
 
 
 class _GroupQueue:
@@ -165,7 +203,7 @@ class LogMerger:
             queued = _QueuedEntry(entry, tick)
             log.queue.append(queued)
             log.received += 1
-            self.queued_bytes += len(entry.data) + ENTRY_COST
+            self.queued_bytes += len(queued.data) + ENTRY_COST
             for number, command in enumerate(queued.commands):
                 if command.id == InternalCommandId.SLICE:
                     key = command.vshard, _parse_transaction_id(queued.argv(number))
@@ -278,11 +316,11 @@ class LogMerger:
         at, log, mark = self.mark.groups[group], self._logs[group], self.mark
         entry, out, pack = log.queue[0], self._out, RECORD.pack
         data, index, plain = entry.data, entry.index, not mark.copied and not mark.fenced
-        stamp, time_ms, seed, level = entry.stamp, entry.time_ms, entry.seed, entry.level
+        stamp, time_ms, seed, level, numbers = entry.stamp, entry.time_ms, entry.seed, entry.level, entry.numbers
         for number in range(at.done, len(entry.commands)):
             kind, vshard, begin, end = entry.commands[number]
             if plain and kind not in SPECIAL and vshard != WHOLE_GROUP:
-                head = pack(RECORD.size + end - begin, index, stamp, time_ms, seed, number, level)
+                head = pack(RECORD.size + end - begin, index, stamp, time_ms, seed, numbers[number], level)
                 out.append((vshard, head + data[begin:end]))
             elif not self._merge_command(at, entry, number):
                 at.done = number
@@ -307,9 +345,8 @@ class LogMerger:
             self.mark.commit_records[_parse_transaction_id(argv)] = vshards_of_commit_record(argv[2])
         elif kind not in SPECIAL or kind in FLUSHES:
             self.flushes += kind in FLUSHES
-            head = RECORD.pack(
-                RECORD.size + end - begin, entry.index, entry.stamp, entry.time_ms, entry.seed, number, entry.level
-            )
+            size, logged = RECORD.size + end - begin, entry.numbers[number]
+            head = RECORD.pack(size, entry.index, entry.stamp, entry.time_ms, entry.seed, logged, entry.level)
             for one in range(at.first, at.stop) if vshard == WHOLE_GROUP else (vshard,):
                 if self._is_newer_than_copy(one, entry.index) and one not in self.mark.fenced:
                     self._out.append((one, head + records.replace_command_vshard(entry.data[begin:end], one)))
@@ -402,7 +439,7 @@ class LogMerger:
 
     def _emit_transaction_part(self, vshard: int, time_ms: int, entry: _QueuedEntry, number: int) -> None:
         """Emits a transaction's commands for one vShard, with the times and seeds that csrc/groups/txn/locks.c uses."""
-        data, seed = entry.argv(number)[2], records.command_random_seed(entry.seed, number)
+        data, seed = entry.argv(number)[2], entry.slice_seed(number)
         for inner, (kind, _, begin, end) in enumerate(records.parse_commands(data)):
             if kind == InternalCommandId.TIME:
                 time_ms = int(records.parse_arguments(data, begin)[1])
@@ -448,12 +485,15 @@ def has_reached_indexes(positions: list[int], indexes: list[int]) -> bool:
 
 
 def vshards_of_commit_record(order: bytes) -> list[int]:
-    """Returns the participating vShards of a commit record, as csrc/groups/coordinator/coordinator.c encodes it."""
-    found, at = [], 0
+    """Returns the participating vShards of a commit record, as csrc/groups/txn/commit_record.h describes it."""
+    found, at = list[int](), 0
     while at < len(order):
-        vshard, _, size = records.COMMAND.unpack_from(order, at)
-        found.append(vshard)
+        vshard, flags, size = records.COMMAND.unpack_from(order, at)
         at += records.COMMAND.size + size
+        if flags & records.RECORD_SPANS:
+            found += dict.fromkeys(command.vshard for command in records.parse_commands(order[at - size : at]))
+        else:
+            found.append(vshard)
     return found
 
 

@@ -21,6 +21,7 @@ ROW = struct.Struct("<IIB11x")  # header of a copied row: key length, value leng
 TX = struct.Struct("<QQ")
 WHOLE_GROUP: Final = 0xFFFF  # the vShard number of a command that applies to all vShards of its group
 HAS_TRAILER: Final = 2  # a flag of an entry: csrc/groups/log/trailer.h
+RECORD_SPANS: Final = 8  # a flag in a commit record: csrc/groups/txn/commit_record.h
 IN_SLICE: Final = 1 << 31
 PAGE: Final = 64  # the row type of pages (csrc/store/store.h)
 DATABASES: Final = 16  # number of databases; as an argument of nd.empty it means all of them
@@ -53,6 +54,8 @@ class InternalCommandId(IntEnum):
     MIRROR_ROWS = 951
     FENCE = 952
     SPLIT = 980
+    CLAIMS = 984
+    SLICES = 985
 
     @property
     def word(self) -> bytes:
@@ -74,7 +77,7 @@ def parse_entry(entry: bytes) -> list[EncodedCommand]:
     return parse_commands(entry, ENTRY.size, trailer)
 
 
-def parse_commands(data: bytes, at: int = 0, trailer: int = 0) -> list[EncodedCommand]:
+def parse_commands(data: bytes | bytearray, at: int = 0, trailer: int = 0) -> list[EncodedCommand]:
     """Locates the commands from `at` on, up to the last `trailer` bytes."""
     found, size, head, length = [], len(data) - trailer, COMMAND.unpack_from, LENGTH.unpack_from
     while at < size:
