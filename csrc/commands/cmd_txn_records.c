@@ -162,7 +162,7 @@ static void cmd_nd_lock(nd_cmd *c)
 }
 
 /* nd.slice transaction commands: a stub. groups/txn/locks.c releases the lock and runs the commands, because clients
- * that wait for the keys must be notified. */
+ * that wait for the keys must be notified. It also applies nd.claims and nd.slices, which share this stub. */
 static void cmd_nd_slice(nd_cmd *c) { nd_reply_error(c->reply, ERR_SYNTAX); }
 
 /* ---- commit records ---- */

@@ -234,6 +234,7 @@ struct nd_engine {
     uint32_t others_n;
     const nd_cmdrow *expire_row, *hexpire_row, *evict_row, *free_row, *time_row, *spread_row, *empty_row, *split_row;
     const nd_cmdrow *mirror_row, *fence_row, *vsim_row, *scan_row;
+    const nd_cmdrow *group_locks_row, *group_slices_row;
     const nd_cmdrow *lock_row, *slice_row, *place_row, *state_row, *delete_row;
     const nd_cmdrow *read_row, *exec_row, *watch_row, *call_row; /* these carry a transaction, WATCH or script */
     const nd_cmdrow *optimistic_read_row, *worker_read_row, *copy_row, *borrow_row;

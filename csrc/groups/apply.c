@@ -17,6 +17,7 @@
 #include "groups/vshard/noop_writes.h"
 #include "groups/queues/parking.h"
 #include "groups/refusal.h"
+#include "groups/requests/group_steps.h"
 #include "groups/rows/run.h"
 #include "groups/split.h"
 #include "groups/rows/state_hash.h"
@@ -44,12 +45,45 @@ static void apply_to_vshard(nd_engine *e, const nd_cmdrow *row, uint32_t vshard,
     search->slices += search->changes != changes;
 }
 
+/* Applies the group step in e->argv to each of its vShards, by the rules of run_write. */
+static void run_group_step(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t argc, const entry_time *when,
+                           uint64_t replay_index, nd_reply *reply)
+{
+    nd_feed_row *search = &e->m->feeds[ND_FEED_SEARCH];
+    const uint64_t changes = search->changes;
+    nd_arg argv[GROUP_STEP_ARGS_MAX];
+    vshard_step step;
+    ND_ASSERT(argc <= GROUP_STEP_ARGS_MAX);
+    memcpy(argv, e->argv, argc * sizeof *argv);
+    reply->len = 0;
+    nd_reply_raw(reply, &(uint8_t){GROUP_STEP_REPLY}, 1);
+    for (step_walk w = walk_group_step(e, row, argv); !e->fatal && next_vshard_step(&w, &step);) {
+        if (step.vshard >= g->rows_end || (e->ends && replay_index > e->ends[step.vshard]))
+            continue;
+        const size_t header = reply->len;
+        nd_reply_raw(reply, (uint8_t[GROUP_REPLY_HEADER]){0}, GROUP_REPLY_HEADER);
+        if (!replay_index || replay_index > nd_store_applied_index(e->store, step.vshard))
+            locks_apply_vshard_step(e, row, argv, &step, when, reply);
+        else if (!nd_reply_is_unheard(reply))
+            refuse_skipped_proposal(e, g, g->flying, reply);
+        if (reply->discard)
+            continue;
+        put16(reply->buf + header, (uint16_t)step.vshard);
+        put32(reply->buf + header + 2, (uint32_t)(reply->len - header - GROUP_REPLY_HEADER));
+    }
+    search->slices += search->changes != changes;
+}
+
 /* Applies a write to its vShard (key partition), or to all vShards of the group. A nonzero replay_index is the write's
  * log index: vShards that have already applied it, or whose replay must stop before it (e->ends), are skipped. */
 static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vshard, uint32_t argc,
                       const entry_time *when, uint64_t replay_index, nd_reply *reply)
 {
     uint32_t first = vshard, last = vshard;
+    if (__builtin_expect(is_group_step(e, row), 0)) {
+        run_group_step(e, row, g, argc, when, replay_index, reply);
+        return;
+    }
     if (vshard == ND_VSHARD_NONE) {
         first = g->first;
         last = g->rows_end - 1;
@@ -112,12 +146,13 @@ static bool awaits_cold_data(const nd_engine *e, const nd_cmdrow *row)
     return __builtin_expect(e->lacks == LACKS_PARTS, 0) && !(row->flags & ND_CMD_TXN);
 }
 
-/* Gives the reply in e->reply to its receipt. A slice whose lock is over has no results. */
+/* Gives the reply in e->reply to its receipt. A slice whose lock is over has no results, and those of a group step
+ * are already kept. */
 static void record_reply(nd_engine *e, const group *g, trailer_walk *w, uint32_t index, const command *c)
 {
     const nd_arg reply = {e->reply.buf, (uint32_t)e->reply.len};
-    const bool is_void =
-        c->row == e->slice_row ? !reply.len || reply.ptr[0] != LOCK_APPLIED : awaits_cold_data(e, c->row);
+    const bool is_void = c->row == e->slice_row ? !reply.len || reply.ptr[0] != LOCK_APPLIED
+                                                : c->row == e->group_slices_row || awaits_cold_data(e, c->row);
     trailer_take_reply(e, g, w, index, c->vshard, &reply, is_void);
 }
 
@@ -137,7 +172,7 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         if (k % LOOK_AHEAD == 0)
             prefetch_rows(e, b, k, near);
         nd_store_hint_next_key(e->store, &near[k % LOOK_AHEAD]);
-        release_pending_op(e, o);
+        release_pending_op(e, b, o);
         e->clients->served = &o->to;
         const vshard_request req = batch_request_of(e, b, o);
         e->reply.len = 0;

@@ -9,6 +9,7 @@
 #include "groups/queues/questions.h"
 #include "groups/requests/call_header.h"
 #include "groups/requests/encoding.h"
+#include "groups/requests/group_steps.h"
 #include "groups/rows/fence.h"
 #include "groups/rows/run.h"
 #include "groups/coordinator/coordinator.h"
@@ -54,7 +55,7 @@ static bool commands_are_well_formed(nd_engine *e, const nd_arg *commands, uint3
  * script, or a message of the distributed transaction protocol (coordinator.h). */
 static bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
-    if (row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row)
+    if (row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row || is_group_step(e, row))
         return locks_are_well_formed(e, row, vshard, argv, argc);
     if (row == e->pages_row)
         return lending_is_well_formed(e, argv, argc);

@@ -26,7 +26,7 @@ static void resubmit_command(nd_engine *e, batch *b, const op *o)
         split_refuse_outdated_command(e, g, &o->to);
     else
         submit_write(e, &req, find_client_origin(e, &o->to));
-    release_pending_op(e, o);
+    release_pending_op(e, b, o);
 }
 
 void batches_resubmit(nd_engine *e, batch *b)
@@ -43,7 +43,7 @@ void refuse_batch(nd_engine *e, batch *b, const char *text)
 {
     for (uint32_t k = 0; k < b->n_ops; k++) {
         const op *o = &b->ops[k];
-        release_pending_op(e, o);
+        release_pending_op(e, b, o);
         deliver_error(e, &o->to, text);
     }
     txns_refuse_all_in_batch(e, b, text);

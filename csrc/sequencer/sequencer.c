@@ -583,6 +583,15 @@ void nd_sequencer_delay_resend(nd_sequencer *o, const nd_due_step *s, uint64_t f
         *again_ms = from_ms + resend_timeout_ms(o);
 }
 
+void nd_sequencer_resend_step(nd_sequencer *o, const nd_due_step *s)
+{
+    txn *t = find_txn(o, s->id);
+    if (!t || !is_step_awaited(t, s))
+        return;
+    t->parts[s->part].again_ms = 0;
+    o->more = true;
+}
+
 void nd_sequencer_report_step_result(nd_sequencer *o, const nd_due_step *s, enum nd_answer answer, uint64_t now_ms)
 {
     txn *t = find_txn(o, s->id);

@@ -116,6 +116,8 @@ void nd_sequencer_restart_txn(nd_sequencer *o, uint32_t id);
 void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t now_ms, uint64_t until_ms);
 /* Counts the time until the step's request is resent from from_ms, because it is known to be under way. */
 void nd_sequencer_delay_resend(nd_sequencer *o, const nd_due_step *step, uint64_t from_ms);
+/* Makes a participant's step due again at once, because its request has had no effect. */
+void nd_sequencer_resend_step(nd_sequencer *o, const nd_due_step *step);
 /* Whether the transaction waits for earlier ones, a pause or the epoch, before its first or a later attempt. */
 bool nd_sequencer_is_waiting(const nd_sequencer *o, uint32_t id);
 /* If a former coordinator committed the transaction and it lacks a lock, adds the vShards that it keeps from later ones

@@ -251,6 +251,8 @@ static void find_internal_commands(nd_engine *e, nd_cmdtab *tab)
     e->scan_row = find_command_by_name(tab, "nd.scan");
     e->lock_row = find_command_by_name(tab, "nd.claim");
     e->slice_row = find_command_by_name(tab, "nd.slice");
+    e->group_locks_row = find_command_by_name(tab, "nd.claims");
+    e->group_slices_row = find_command_by_name(tab, "nd.slices");
     e->optimistic_read_row = find_command_by_name(tab, "nd.glance");
     e->worker_read_row = find_command_by_name(tab, "nd.readkeys");
     e->place_row = find_command_by_name(tab, "nd.place");

@@ -45,6 +45,7 @@ PORTABLE_DISTANCES = 13
 PROMETHEUS = 13
 
 # These wait until an upgrade from the last release is finished.
+GROUP_STEPS = 15  # one command has the locks or slices of a group's vShards: csrc/groups/requests/group_steps.h
 JSON_ARRAY_REPLIES = 15  # searches in DIALECT 3 return all values of a path: csrc/commands/cmd_search.c
 JSON_FILTERS = 15  # writes compare objects by value, and refuse unsupported patterns: csrc/json/find.c
 KEPT_RULES = 15  # a rename that would end a compaction rule is refused: csrc/commands/cmd_generic.c

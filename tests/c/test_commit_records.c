@@ -1,7 +1,8 @@
-/* test_commit_records.c: the commit records and slices of batches have the same commands as those of release 0.8.0,
- * which a cluster's other nodes and a mirror may run. */
+/* test_commit_records.c: the commit records and slices of batches have the same commands as those of the last release,
+ * until an upgrade is finished. test_group_steps.c has the later form. */
 #include "rounds_kit.h"
 
+#include "base/levels.h"
 #include "commands/txn_records.h"
 #include "engine/entry.h"
 #include "groups/requests/encoding.h"
@@ -86,6 +87,8 @@ static void expect_logged(const char *key, const char *record, const char *slice
 static void start(void)
 {
     start_stopped(ws);
+    for (uint32_t i = 0; i < WORKERS; i++)
+        nd_engine_set_apply_level(ws[i].engine, ND_LEVEL_GROUP_STEPS - 1);
     for (uint32_t i = 0; i < CLIENTS; i++)
         cs[i] = connect_to(&ws[i % WORKERS]);
     SEND(&cs[0], "del a b\n"); /* begins the coordinator's epoch */

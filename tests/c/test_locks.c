@@ -30,6 +30,16 @@ static void submit_lock(worker *w, uint32_t vshard, const nd_tx *tx)
     submit_call(w, vshard, argv, 5);
 }
 
+static void submit_group_locks(worker *w, const nd_tx *tx)
+{
+    const uint16_t locks[2] = {FIRST - 1, FIRST}, terms = 0;
+    const nd_arg argv[4] = {{(const uint8_t *)"nd.claims", 9},
+                            {(const uint8_t *)tx, ND_TX_BYTES},
+                            {(const uint8_t *)&terms, 2},
+                            {(const uint8_t *)locks, sizeof locks}};
+    submit_call(w, FIRST - 1, argv, 4);
+}
+
 static void submit_release(worker *w, uint32_t vshard, const nd_tx *tx)
 {
     const nd_arg argv[3] = {{(const uint8_t *)"nd.slice", 8}, {(const uint8_t *)tx, ND_TX_BYTES}, none};
@@ -82,7 +92,9 @@ static void the_worker_knows_every_stored_lock(void)
         for (uint32_t step = 0; step < HISTORY_STEPS; step++) {
             const nd_tx tx = {epoch, 1 + nd_mix64(++draws) % TRANSACTIONS};
             const uint64_t action = nd_mix64(++draws) % 8;
-            if (action < 3)
+            if (action == 0)
+                submit_group_locks(ws, &tx);
+            else if (action < 3)
                 submit_lock(ws, FIRST, &tx);
             else if (action < 6)
                 submit_release(ws, FIRST, &tx);

@@ -114,6 +114,8 @@ static inline nd_cmdtab *new_table(void)
                    reads = ND_CMD_READ | ND_CMD_INTERNAL | ND_CMD_TXN;
     ND_ASSERT(nd_cmdtab_add(t, "nd.claim", 570, 5, writes, 0, 0, 0, "nd_lock") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.slice", 571, 3, writes, 0, 0, 0, "nd_slice") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "nd.claims", 984, 4, writes, 0, 0, 0, "nd_slice") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "nd.slices", 985, 5, writes, 0, 0, 0, "nd_slice") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.order", 572, -3, writes, 0, 0, 0, "nd_commit_record") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.settled", 573, -2, writes, 0, 0, 0, "nd_settled") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.epoch", 574, 1, writes, 0, 0, 0, "nd_epoch") == 0);

@@ -58,8 +58,18 @@ def contents(client):
     return dict(zip(keys, zip(found[::2], found[1::2], strict=True), strict=True))
 
 
+def write_many_vshards(client, rng):
+    """One transaction, whose slices for each group share a command of the log."""
+    with client.pipeline() as pipe:
+        for n in rng.sample(range(200), 40):
+            pipe.sadd(f"wide:set:{n}", *range(20)).spop(f"wide:set:{n}", 5).xadd(f"wide:stream:{n}", {"n": 1})
+            pipe.set(f"wide:text:{n}", n, ex=100_000)
+        pipe.execute()
+
+
 def write_some(client, rng, count):
     """Commands whose results depend on their time, seed or number, alone and in every kind of transaction."""
+    write_many_vshards(client, rng)
     for _ in range(count):
         one, other = rng.sample(range(6), 2)
         members = [rng.randbytes(40) for _ in range(rng.choice((2, 300)))]

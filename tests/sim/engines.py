@@ -176,6 +176,7 @@ class EngineProcess(Process):
         self._clients: dict[int, Client] = {}  # by descriptor
         self._answers = select.poll()
         self._host = cluster.node_hosts[node]
+        self.level = levels.OLDEST if cluster.spec.cluster.is_upgrading else levels.OWN
         self.command_ns = 1  # how long each timed command takes
 
     def start(self) -> None:
@@ -216,7 +217,7 @@ class EngineProcess(Process):
         self.engine = engine = Engine(config, self._rows, table(), self._host.memory.metrics(self.worker + 1))
         for kind, text in native.error_reply_texts(shape.deadline_ms).items():
             engine.set_error_text(kind, text)
-        engine.level(levels.OLDEST if self.cluster.spec.cluster.is_upgrading else levels.OWN)
+        engine.level(self.level)
         engine.set_member_number(self.node)
         engine.share_maxmemory(self._host.memory)
         self._rings = NativeRingSet(self._host.memory, self.worker + 1, self._host.bells, 1 << 24)
@@ -385,6 +386,10 @@ class EngineProcess(Process):
 
     def _has_begun(self, child: int) -> bool:
         return child in self.present and child not in self.logs
+
+    def raise_level(self, now: int) -> None:
+        self.level = levels.OWN
+        self.engine.level(self.level)
 
     # ---- splits ----
 

@@ -7,6 +7,7 @@ is counted; a fault of the spec that never happened fails the run.
 
 from typing import Any
 
+from nodedb_node.membership import levels
 from nodedb_node.partition import VSHARDS
 from nodedb_node.raft.messages import NOBODY, ConfigChange, TimeoutNow
 from tests.sim.cluster import Cluster
@@ -431,6 +432,15 @@ class Injector:
         cluster.wanted = cluster.wanted or self.world.rng.choice(near or sorted({*range(VSHARDS)} - starts))
         for process in cluster.processes.values():
             process.arrive(process.propose_split, len(cluster.groups) + 1, cluster.wanted)
+        return True
+
+    def do_finish_upgrade(self, for_us: int) -> bool:
+        """One more process learns that the cluster's apply level has risen."""
+        lagging = [process for process in self.cluster.processes.values() if process.level < levels.OWN]
+        if not lagging:
+            return False
+        process = self.world.rng.choice(lagging)
+        process.arrive(process.raise_level)
         return True
 
     def do_transfer(self, for_us: int, tells_engine: bool = False) -> bool:

@@ -9,7 +9,8 @@ get a valid lock from a request that lacks the watches.
 import struct
 from collections.abc import Iterator
 
-from nodedb_node.mirror.stream import records
+from nodedb_node.membership import levels
+from nodedb_node.mirror.stream import group_steps, records
 from nodedb_node.mirror.stream.records import TX, InternalCommandId
 from tests.sim.checkers import require
 from workers.commands.table import BY_NAME, Flag
@@ -65,6 +66,10 @@ class LockRules:
             argv = records.parse_arguments(entry, begin)
             if kind in (InternalCommandId.CLAIM, InternalCommandId.SLICE):
                 self._take_step(kind, vshard, argv)
+            elif kind in group_steps.KINDS:
+                require(records.ENTRY.unpack_from(entry)[0] >= levels.GROUP_STEPS, "level", "a group step is too early")
+                for step in group_steps.expand(kind, argv):
+                    self._take_step(*records.COMMAND.unpack_from(step)[:2], records.parse_arguments(step, 0))
             elif kind == InternalCommandId.ORDER:
                 for watching in watching_vshards(argv[2]):
                     self._note_watches(TX.unpack(argv[1]), watching, True)

@@ -72,7 +72,8 @@ def varied(spec: Spec, seed: int, without: frozenset[str] = frozenset()) -> Spec
     crash = {point: chance for point, chance in spec.crash.items() if rng.random() < KEEP and point not in without}
     nodes = rng.randrange(spec.cluster.voters, 8) if spec.transactions is None else spec.cluster.nodes
     shape = replace(spec.cluster, nodes=nodes, checkpoint_entries=rng.choice([20, 80, 300]))
-    shape = replace(shape, is_upgrading=spec.disturbs and rng.random() < UPGRADING_SHARE)
+    is_upgrading = (spec.disturbs and rng.random() < UPGRADING_SHARE) or "finish_upgrade" in keep
+    shape = replace(shape, is_upgrading=is_upgrading)
     return replace(
         spec,
         cluster=shape,

@@ -10,7 +10,7 @@ SCRIPTS, TABLE = "csrc/groups/scripts/distributed.c", "csrc/groups/queues/lock_t
 PIPELINE, BUNDLES = "csrc/turn/pipeline.c", "csrc/groups/coordinator/bundles.c"
 SHARES, RECORD = "csrc/groups/txn/shares.c", "csrc/groups/txn/commit_record.c"
 CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)
-WATCHES = ("watches",)
+WATCHES, GROUP_STEPS = ("watches",), ("order-group-steps",)
 CONDITIONAL = "csrc/groups/txn/conditional_locks.c"
 SPREAD, TXN = "csrc/groups/coordinator/coordinator.c", "csrc/groups/local/txn.c"
 HAS_WATCHES = """static bool has_watches(const dist_txn *s)
@@ -186,7 +186,37 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "slices-have-their-own-times": Mutation(
         "each slice of a transaction judges expiry by the time of its own lock",
         CONTENTION,
-        ((BUNDLES, "head.lacks_time && argv[3].len ?", "false ?"),),
+        ((BUNDLES, "!locks && head->lacks_time && argv[3].len", "false"),),
+    ),
+    "group-slices-have-their-own-times": Mutation(
+        "the slices of a group step judge expiry by the times of their own locks",
+        GROUP_STEPS,
+        ((BUNDLES, "(const uint8_t *)&head->time_ms, head->lacks", "(const uint8_t *)&e->now_us, head->lacks"),),
+    ),
+    "group-locks-cover-no-keys": Mutation(
+        "commands pass the locks of a group step",
+        GROUP_STEPS,
+        ((LOCKS, "    lock_keys_add_bits(k, &lock->keys);\n", ""),),
+    ),
+    "group-locks-ignore-splits": Mutation(
+        "a group step locks vShards that a split has given to another group",
+        GROUP_STEPS,
+        ((LOCKS, "if (vshard > g->last) {", "if (false) {"),),
+    ),
+    "group-slices-ignore-splits": Mutation(
+        "a group step has slices for vShards that a split has given to another group",
+        GROUP_STEPS,
+        ((LOCKS, "slice.vshard <= g->last && ", ""),),
+    ),
+    "group-steps-ignore-the-level": Mutation(
+        "a leader logs a group step before it knows that the upgrade is finished",
+        GROUP_STEPS,
+        ((LOCKS, "e->level >= ND_LEVEL_GROUP_STEPS && ", ""),),
+    ),
+    "successor-finds-one-vshard": Mutation(
+        "a new coordinator takes the participants that share a header for one",
+        GROUP_STEPS,
+        ((RECORD, "if (!(get16(record + at + 2) & RECORD_SPANS))", "if (true)"),),
     ),
     "shares-omit-written-keys": Mutation(
         "a share does not say that it writes its keys",

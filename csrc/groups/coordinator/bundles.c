@@ -2,6 +2,7 @@
  *
  * A bundle is a bundle_head, and for each step: u16 participant, u16 vShard, and its arguments, each after its u32 length.
  * A lock has the terms, watches and reads of nd.claim. A slice or release has the members' counts and the commands.
+ * A group step has PART_GROUP_STEP in its participant, and the last two arguments of its command.
  */
 #include "groups/coordinator/bundles.h"
 
@@ -17,6 +18,7 @@
 #define STEP_HEADER 4
 #define LOCK_ARGS 3
 #define SLICE_ARGS 2
+#define GROUP_ARGS 2
 
 _Static_assert((ND_DUE_FREE + 1) * ND_WORKERS_MAX <= PART_MASK, "a bundle's dest has its kind of step and its worker");
 
@@ -32,7 +34,7 @@ static void end_bundle(outgoing_bundles *out)
 
 static void add_step(nd_engine *e, const dist_txn *s, enum nd_due what, uint32_t part, const nd_arg *args, uint32_t n)
 {
-    const uint16_t vshard = s->parts[part].vshard;
+    const uint16_t vshard = s->parts[part & ~PART_GROUP_STEP].vshard;
     const uint32_t worker = nd_routing_table_lookup(e->page, vshard).here - 1u;
     outgoing_bundles *out = &e->coordinator->bundles[worker < e->cfg.workers ? worker : e->cfg.self];
     const size_t size = STEP_HEADER + args_bytes(args, n);
@@ -71,6 +73,11 @@ void bundles_add_slice(nd_engine *e, const dist_txn *s, const nd_due_step *step)
     add_step(e, s, step->what, step->part, args, SLICE_ARGS);
 }
 
+void bundles_add_group_step(nd_engine *e, const dist_txn *s, const nd_due_step *step, const nd_arg args[GROUP_ARGS])
+{
+    add_step(e, s, step->what, step->part | PART_GROUP_STEP, args, GROUP_ARGS);
+}
+
 static void send_bundles_to(nd_engine *e, uint32_t worker)
 {
     const nd_cmdrow *row = e->coordinator->bundle_row;
@@ -107,6 +114,8 @@ void bundles_free(nd_engine *e)
     for (uint32_t w = 0; w < e->cfg.workers; w++)
         free(e->coordinator->bundles[w].all.p);
     free(e->coordinator->timed_slice.p);
+    free(e->coordinator->joined_steps.p);
+    free(e->coordinator->joined_counts.p);
 }
 
 /* ---- at the receiving worker ---- */
@@ -128,23 +137,50 @@ static nd_arg prefix_time(nd_engine *e, uint16_t vshard, const nd_arg *time, con
     return bytes_view(slice);
 }
 
+/* Each completes the command that begins with the transaction in argv[1], and returns the end of its step at `p`. */
+static const uint8_t *take_vshard_step(nd_engine *e, const bundle_head *head, const uint8_t *p, vshard_request *step,
+                                       nd_arg *argv)
+{
+    const bool locks = head->what == ND_DUE_LOCK;
+    char text[ND_I64_CHARS];
+    step->row = locks ? e->lock_row : e->slice_row;
+    step->argc = locks ? 2 + LOCK_ARGS : 3;
+    p = take_args(p, argv + 2, locks ? LOCK_ARGS : SLICE_ARGS);
+    if (!locks && head->lacks_time && argv[3].len) {
+        const nd_arg time = {(const uint8_t *)text, (uint32_t)nd_print_i64(text, head->time_ms)};
+        argv[2] = prefix_time(e, (uint16_t)step->vshard, &time, argv + 2);
+    } else if (!locks) {
+        argv[2] = argv[3];
+    }
+    return p;
+}
+
+static const uint8_t *take_group_step(const nd_engine *e, const bundle_head *head, const uint8_t *p,
+                                      vshard_request *step, nd_arg *argv)
+{
+    const bool locks = head->what == ND_DUE_LOCK;
+    step->row = locks ? e->group_locks_row : e->group_slices_row;
+    step->argc = (locks ? 2 : 3) + GROUP_ARGS;
+    if (!locks)
+        argv[2] = (nd_arg){(const uint8_t *)&head->time_ms, head->lacks_time ? sizeof head->time_ms : 0};
+    return take_args(p, argv + step->argc - GROUP_ARGS, GROUP_ARGS);
+}
+
 void bundles_submit_steps(nd_engine *e, const vshard_request *bundle)
 {
     bundle_head head;
-    char text[ND_I64_CHARS];
     const uint8_t *p = bundle->argv[1].ptr, *end = p + bundle->argv[1].len;
     memcpy(&head, p, sizeof head);
-    const bool locks = head.what == ND_DUE_LOCK;
-    const nd_cmdrow *row = locks ? e->lock_row : e->slice_row;
-    const nd_arg time = {(const uint8_t *)text, (uint32_t)nd_print_i64(text, head.time_ms)};
-    nd_arg argv[2 + LOCK_ARGS] = {command_name_arg(row), {(const uint8_t *)&head.tx, ND_TX_BYTES}};
+    nd_arg argv[2 + LOCK_ARGS] = {{0}, {(const uint8_t *)&head.tx, ND_TX_BYTES}};
     dest to = *bundle->to;
     for (p += sizeof head; p < end && !e->fatal;) {
-        const vshard_request step = {row, get16(p + 2), locks ? 2 + LOCK_ARGS : 3, argv, &to};
+        vshard_request step = {.vshard = get16(p + 2), .argv = argv, .to = &to};
         to.seq = call_seq((uint32_t)head.tx.count, head.what, get16(p));
-        p = take_args(p + STEP_HEADER, argv + 2, locks ? LOCK_ARGS : SLICE_ARGS);
-        if (!locks)
-            argv[2] = head.lacks_time && argv[3].len ? prefix_time(e, (uint16_t)step.vshard, &time, argv + 2) : argv[3];
+        if (get16(p) & PART_GROUP_STEP)
+            p = take_group_step(e, &head, p + STEP_HEADER, &step, argv);
+        else
+            p = take_vshard_step(e, &head, p + STEP_HEADER, &step, argv);
+        argv[0] = command_name_arg(step.row);
         if (step.vshard < e->vshard_first || step.vshard > e->vshard_last) /* the sender's routes were stale */
             deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
         else if (!parking_delays_command(e, &step, NULL, NULL))

@@ -8,6 +8,7 @@
 #include "groups/coordinator/batches.h"
 #include "groups/coordinator/bundles.h"
 #include "groups/coordinator/fan_out.h"
+#include "groups/coordinator/group_requests.h"
 #include "groups/coordinator/intake.h"
 #include "groups/log/batch.h"
 #include "groups/queues/forward.h"
@@ -288,10 +289,8 @@ static uint8_t flags_of_lock_request(const dist_txn *s, const participant *p)
     return p->watches.len ? TERMS_CONDITIONAL : 0;
 }
 
-static void request_lock(nd_engine *e, dist_txn *s, uint32_t part)
+static void request_lock_of_vshard(nd_engine *e, dist_txn *s, uint32_t part)
 {
-    ND_ASSERT(part < s->n);
-    ND_ASSERT(s->phase != PHASE_APPLYING);
     participant *p = &s->parts[part];
     uint8_t terms[TERMS_BYTES_MAX + 1];
     nd_tx unfinished[ND_UNFINISHED_MAX];
@@ -301,8 +300,17 @@ static void request_lock(nd_engine *e, dist_txn *s, uint32_t part)
     const uint8_t flags = flags_of_lock_request(s, p);
     const uint32_t len = s->by_key || flags || n ? lock_terms_encode(&p->keys, flags, unfinished, n, terms) : 0;
     terms[len] = 's';
-    p->asked_ms = p->asked_ms ? p->asked_ms : dist_txn_now(e);
     bundles_add_lock(e, s, part, &(nd_arg){terms, len + s->needs_space});
+}
+
+static void request_lock(nd_engine *e, dist_txn *s, const nd_due_step *step, bool is_carried)
+{
+    ND_ASSERT(step->part < s->n);
+    ND_ASSERT(s->phase != PHASE_APPLYING);
+    participant *p = &s->parts[step->part];
+    p->asked_ms = p->asked_ms ? p->asked_ms : dist_txn_now(e);
+    if (!is_carried && !group_request_add_locks(e, s, step, flags_of_lock_request(s, p)))
+        request_lock_of_vshard(e, s, step->part);
 }
 
 static void begin_applying(nd_engine *e, dist_txn *s)
@@ -327,13 +335,14 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
         s->conflict = CONFLICT_NONE;
     }
     s->tx = step->tx;
-    e->m->orders_steps += step->what != ND_DUE_JUDGE;
+    const bool is_carried = group_request_carries(s, step);
+    e->m->orders_steps += step->what != ND_DUE_JUDGE && !is_carried;
     if (step->what == ND_DUE_COMMIT && !s->record.len)
         commit_record_from_participants(s);
     txn_progress_begin_step(e, s, step);
     switch (step->what) {
     case ND_DUE_LOCK:
-        request_lock(e, s, step->part);
+        request_lock(e, s, step, is_carried);
         break;
     case ND_DUE_JUDGE:
         decide_outcome(e, s);
@@ -345,7 +354,8 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
     case ND_DUE_FREE:
         if (step->what == ND_DUE_SLICE && s->phase != PHASE_APPLYING)
             begin_applying(e, s);
-        bundles_add_slice(e, s, step);
+        if (!is_carried && !group_request_add_slices(e, s, step))
+            bundles_add_slice(e, s, step);
         break;
     case ND_DUE_RESULT:
         commit_receipts_add_results(e, s);
@@ -444,6 +454,44 @@ static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t num
     e->coordinator->due = true;
 }
 
+/* Gives each participant of a group request its own reply, or else their common error. Those that the leader has left out
+ * are asked alone. */
+static void on_group_step_reply(nd_engine *e, dist_txn *s, const dest *to, const uint8_t *p, size_t n)
+{
+    const uint32_t what = call_kind(to), first = call_participant_index(to) & ~PART_GROUP_STEP;
+    if (n == 0 || p[0] != GROUP_STEP_REPLY) {
+        for (uint32_t i = first; group_request_find_participant(s, to, &i); i++)
+            on_step_reply(e, s, what, i, p, n);
+        return;
+    }
+    nd_arg rest = {p + 1, (uint32_t)n - 1}, reply;
+    for (uint32_t i = first, vshard; next_vshard_reply(&rest, &vshard, &reply);) {
+        while (i < s->n && s->parts[i].vshard != vshard)
+            i++;
+        if (i == s->n)
+            break;
+        if (s->parts[i].group_request == call_participant_index(to) && s->parts[i].last_step == what)
+            s->parts[i].group_request = 0;
+        on_step_reply(e, s, what, i, reply.ptr, reply.len);
+    }
+    for (uint32_t i = first; group_request_find_participant(s, to, &i); i++)
+        nd_sequencer_resend_step(e->coordinator->sequencer, &(nd_due_step){what, s->id, i, s->tx});
+    e->coordinator->due = true;
+}
+
+static void on_progress_notice(nd_engine *e, dist_txn *s, const dest *to, uint8_t notice)
+{
+    if (!is_reply_to_group_request(to)) {
+        txn_progress_take_notice(e, s, to, notice);
+        return;
+    }
+    dest each = *to;
+    for (uint32_t i = call_participant_index(to) & ~PART_GROUP_STEP; group_request_find_participant(s, to, &i); i++) {
+        each.seq = call_seq(call_attempt(to), call_kind(to), i);
+        txn_progress_take_notice(e, s, &each, notice);
+    }
+}
+
 /* Fails the steps of a bundle that could not be sent, so that they are soon repeated. */
 static void on_bundle_refused(nd_engine *e, dist_txn *s, const dest *to, const uint8_t *error, size_t n)
 {
@@ -475,9 +523,9 @@ static void on_unsequenced_reply(nd_engine *e, dist_txn *s, uint32_t what, parti
     }
 }
 
-static void on_reply_of_current_attempt(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, const uint8_t *p,
-                                        size_t n)
+static void on_reply_of_current_attempt(nd_engine *e, dist_txn *s, const dest *to, const uint8_t *p, size_t n)
 {
+    const uint32_t what = call_kind(to), number = call_participant_index(to);
     switch (what) {
     case ASK_PAGES:
         if (n && p[0] != '-')
@@ -497,7 +545,9 @@ static void on_reply_of_current_attempt(nd_engine *e, dist_txn *s, uint32_t what
         on_unsequenced_reply(e, s, what, &s->parts[number], p, n);
         break;
     default: /* a step of the sequencer */
-        if (dist_txn_is_sequenced(s) && number < s->n)
+        if (dist_txn_is_sequenced(s) && is_reply_to_group_request(to))
+            on_group_step_reply(e, s, to, p, n);
+        else if (dist_txn_is_sequenced(s) && number < s->n)
             on_step_reply(e, s, what, number, p, n);
     }
 }
@@ -508,7 +558,7 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
     dist_txn *s = dist_txn_find(e, to->conn & ~CONN_CALL);
     if (what != ASK_TRANSFER && is_progress_notice(p, n)) {
         if (s)
-            txn_progress_take_notice(e, s, to, p[0]);
+            on_progress_notice(e, s, to, p[0]);
         return;
     }
     switch (what) {
@@ -541,7 +591,7 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
         break;
     default: /* the transaction may be gone, or the reply may belong to an earlier attempt */
         if (s && call_attempt(to) == ((dist_txn_is_sequenced(s) ? (uint32_t)s->tx.count : s->tries) & 0xFFFF))
-            on_reply_of_current_attempt(e, s, what, number, p, n);
+            on_reply_of_current_attempt(e, s, to, p, n);
     }
 }
 

@@ -28,6 +28,7 @@
 #include "engine/remotes.h"
 #include "groups/log/log_tail.h"
 #include "groups/log/trailer.h"
+#include "groups/requests/group_steps.h"
 #include "groups/requests/request.h"
 #include "groups/upcalls.h"
 #include "store/rowhash.h"
@@ -126,8 +127,6 @@ static op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origi
     op *o = &b->ops[b->n_ops++];
     *o = (op){.to = *req->to, .is_counted = from != NULL, .vshard = (uint16_t)req->vshard, .row = req->row};
     e->pending++;
-    if (o->row == e->lock_row)
-        e->unapplied_locks[o->vshard]++;
     if (from)
         from->pending++;
     return o;
@@ -179,13 +178,34 @@ uint64_t slice_receipt_tag(const nd_arg *tx, uint32_t vshard)
     return nd_mix64(nd_mix64(get64(tx->ptr)) + get64(tx->ptr + 8) * ND_VSHARDS + vshard) | 1ull << 63;
 }
 
-/* Returns the tag of the write's receipt, or 0. A slice has one wherever it comes from, for the next coordinator. */
+/* Returns the tag of the write's receipt, or 0. A slice has one wherever it comes from, for the next coordinator. That of a
+ * group step only makes the replicas compute its results, of which each vShard then keeps its own. */
 static uint64_t receipt_tag_of(const nd_engine *e, const group *g, const vshard_request *req)
 {
-    if (req->row != e->slice_row)
+    if (req->row != e->slice_row && req->row != e->group_slices_row)
         return req->to->tag;
-    const bool has_results = g->shared && req->argv[2].len;
+    const bool has_results = g->shared && req->argv[req->argc - 1].len;
     return has_results ? slice_receipt_tag(&req->argv[1], req->vshard) : 0;
+}
+
+static bool takes_locks(const nd_engine *e, const nd_cmdrow *row)
+{
+    return row == e->lock_row || row == e->group_locks_row;
+}
+
+/* Adds `change` to the counts of unapplied lock requests, in the vShards that this one locks. */
+static void count_lock_request(nd_engine *e, const batch *b, const op *o, int change)
+{
+    if (o->row == e->lock_row) {
+        e->unapplied_locks[o->vshard] += (uint32_t)change;
+        return;
+    }
+    const uint8_t *arg = b->entry.p + o->offset + COMMAND_HEADER; /* the caller may be using e->argv */
+    for (uint32_t i = 0; i < 3; i++)
+        arg += 4 + get32(arg);
+    vshard_step lock;
+    for (step_walk w = walk_group_locks(&(nd_arg){arg + 4, get32(arg)}); next_vshard_step(&w, &lock);)
+        e->unapplied_locks[lock.vshard] += (uint32_t)change;
 }
 
 void submit_write(nd_engine *e, const vshard_request *req, origin *from)
@@ -197,13 +217,15 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
     op *o = batch_add_op(e, b, req, from);
     o->offset = log_append_command(&b->entry, req->row->id, vshard_for_log_entry(req->row, req->vshard), req->argv,
                                    req->argc, size);
+    if (takes_locks(e, o->row))
+        count_lock_request(e, b, o, 1);
     const uint64_t tag = receipt_tag_of(e, g, req);
     if (tag)
         trailer_add_command(&b->trailer, tag, req->to->resp, b->commands);
     b->commands++;
     /* A distributed transaction cannot fail for a full disk once it commits, so its lock request is checked instead. */
     b->needs_space |=
-        req->row->flags & ND_CMD_DENYOOM || (req->row == e->lock_row && lock_request_needs_storage(&req->argv[2]));
+        req->row->flags & ND_CMD_DENYOOM || (takes_locks(e, req->row) && lock_request_needs_storage(&req->argv[2]));
     uint64_t grows = req->row->flags & (ND_CMD_GROWS | ND_CMD_ONCE)
                          ? estimate_row_growth(e, req->row, req->vshard, req->argv, req->argc)
                          : 0;
@@ -213,11 +235,11 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
     count_group_command(e, req->vshard);
 }
 
-void release_pending_op(nd_engine *e, const op *o)
+void release_pending_op(nd_engine *e, const batch *b, const op *o)
 {
     e->pending--;
-    if (o->row == e->lock_row)
-        e->unapplied_locks[o->vshard]--;
+    if (takes_locks(e, o->row))
+        count_lock_request(e, b, o, -1);
     if (!o->is_counted)
         return;
     origin *from = find_client_origin(e, &o->to);

@@ -76,7 +76,7 @@ bool postpone_step_for_checkpoint(nd_engine *e, const dest *to);
  * run at an earlier time than the batch's writes. */
 void advance_read_stamp(nd_engine *e, const batch *b);
 /* Removes a finished command from the pending counts, so that its connection no longer waits for it. */
-void release_pending_op(nd_engine *e, const op *o);
+void release_pending_op(nd_engine *e, const batch *b, const op *o);
 /* Returns the request of one of the batch's operations. Its arguments are in e->argv. */
 static inline vshard_request batch_request_of(nd_engine *e, const batch *b, const op *o)
 {

@@ -408,7 +408,7 @@ static void requeue_command(nd_engine *e, const batch *b, const op *o)
 void forward_requeue_batch(nd_engine *e, const batch *b, enum forward_outcome outcome)
 {
     for (const op *o = b->ops; o < b->ops + b->n_ops; o++) {
-        release_pending_op(e, o);
+        release_pending_op(e, b, o);
         if (o->to.src & SRC_REMOTE)
             (outcome == NOT_LEADER ? forward_reply_not_leader : forward_reply_leadership_lost)(e, &o->to);
         else if (o->to.patient && !progress_is_overdue(e, &o->to, b->start_ms))

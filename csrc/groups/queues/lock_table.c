@@ -45,6 +45,7 @@ void locks_free(nd_engine *e)
     free(k->swept_ms);
     free(k->written.v);
     free(k->ended.v);
+    free(k->taken.p);
 }
 
 void locks_bump_change_counters(nd_engine *e, uint32_t vshard)

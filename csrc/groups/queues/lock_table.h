@@ -55,6 +55,7 @@ typedef struct locks { /* a worker's vShard locks and change counters */
     bool serves;        /* set while queued commands resume, so that they do not wait behind their own queue */
     bool sealing;       /* set while a local transaction is checked for the next append, in which it precedes locks */
     list ended;         /* unlocked vShards whose queues have yet to be resumed */
+    bytes taken;        /* the locks of a group step that need not wait, until they are submitted */
     uint16_t *barriers; /* by group: the vShard whose lock a FLUSHALL waits for, + 1; 0 if no FLUSHALL waits */
     lock_waits resumed; /* the lock waits of the request that is leaving a lock's queue; zero at other times */
     uint64_t stalled_batches; /* identifies the batches whose keys are marked as stalled; 0 if there is none */

@@ -4,6 +4,7 @@
 #include "clients/backpressure.h"
 #include "engine/entry.h"
 #include "engine/remotes.h"
+#include "groups/requests/group_steps.h"
 #include "groups/requests/validation.h"
 
 void *request_store(nd_engine *e, const vshard_request *req, size_t offset)
@@ -56,7 +57,7 @@ origin *find_client_origin(nd_engine *e, const dest *to)
 bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row)
 {
     return row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row || row == e->spread_row ||
-           row == e->outcome_row || row == e->pages_row || row == e->question_row;
+           row == e->outcome_row || row == e->pages_row || row == e->question_row || is_group_step(e, row);
 }
 
 bool result_is_retryable(const uint8_t *p, size_t n)
@@ -73,5 +74,5 @@ bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, cons
     if (row == e->optimistic_read_row)
         return argv[1].ptr[0] & HOW_PASSES_LOCKS;
     return row == e->lock_row || row == e->slice_row || row == e->outcome_row || row == e->pages_row ||
-           row == e->export_row || row == e->stage_row || row == e->question_row;
+           row == e->export_row || row == e->stage_row || row == e->question_row || is_group_step(e, row);
 }

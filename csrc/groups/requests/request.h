@@ -43,6 +43,7 @@ bool result_is_retryable(const uint8_t *p, size_t n); /* whether the result is a
  * for the kind of request, and the low 11 (this mask) for the participant or member. Replies go to
  * coordinator_on_reply. */
 #define PART_MASK 2047u
+#define PART_GROUP_STEP 1024u /* added to the first participant of a group step (group_steps.h) */
 
 /* Kinds of internal request that a worker sends on its own behalf. They start at 16, because lower values are the steps
  * of the distributed commit protocol (enum nd_due). */

@@ -166,11 +166,18 @@ uint32_t lock_terms_encode(const requested_keys *k, uint8_t flags, const nd_tx *
 
 uint8_t lock_request_flags(const nd_arg *terms) { return terms->len < 2 ? TERMS_WRITES_ALL : terms->ptr[0]; }
 
+void lock_keys_add_bits(lock_keys *k, const nd_arg *bits)
+{
+    for (uint32_t at = 0; at + 2 <= bits->len; at += 2)
+        lock_keys_add_hash(k, get16(bits->ptr + at), !(get16(bits->ptr + at) & TERMS_ONLY_READ));
+}
+
 void lock_keys_add_terms(lock_keys *k, const nd_arg *terms)
 {
     const uint8_t flags = lock_request_flags(terms);
     if (flags & (TERMS_WRITES_ALL | TERMS_USES_ALL))
         lock_keys_add_all(k, flags & TERMS_WRITES_ALL);
-    for (uint32_t at = 2 + nd_lock_request_unfinished_txns(terms).len; at + 2 <= terms->len; at += 2)
-        lock_keys_add_hash(k, get16(terms->ptr + at), !(get16(terms->ptr + at) & TERMS_ONLY_READ));
+    const uint32_t at = 2 + nd_lock_request_unfinished_txns(terms).len;
+    if (at < terms->len)
+        lock_keys_add_bits(k, &(nd_arg){terms->ptr + at, terms->len - at});
 }

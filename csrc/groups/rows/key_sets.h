@@ -104,5 +104,6 @@ void requested_keys_add_command(requested_keys *k, const nd_cmdrow *row, const n
 uint32_t lock_terms_encode(const requested_keys *k, uint8_t flags, const nd_tx *unfinished, uint32_t n,
                            uint8_t out[TERMS_BYTES_MAX]);
 uint8_t lock_request_flags(const nd_arg *terms);
+void lock_keys_add_bits(lock_keys *k, const nd_arg *bits); /* the u16 values that end the terms */
 void lock_keys_add_terms(lock_keys *k, const nd_arg *terms);
 #endif

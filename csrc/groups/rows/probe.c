@@ -297,6 +297,8 @@ static void probe_request(const probe *p, const nd_cmdrow *row, const nd_arg *ar
         probe_commands(p, &argv[4]);
     } else if (row == e->slice_row || row == e->optimistic_read_row || row == e->worker_read_row) {
         probe_commands(p, &argv[2]);
+    } else if (row == e->group_slices_row) {
+        probe_commands(p, &argv[4]);
     } else if (row == e->call_row && call_is_well_formed(argv, argc)) {
         probe_declared_keys(p, call_header_of(argv).db, argv + CALL_FIXED, call_header_of(argv).keys_n);
     } else if (row == e->pages_row) {

@@ -1,8 +1,10 @@
 /* commit_record.c: see commit_record.h. */
 #include "groups/txn/commit_record.h"
 
+#include "base/levels.h"
 #include "base/num.h"
 #include "engine/entry.h"
+#include "groups/requests/group_steps.h"
 #include "groups/txn/batch_members.h"
 
 typedef struct slice_layout {
@@ -42,6 +44,14 @@ static void begin_slice(dist_txn *s, participant *p, uint32_t size)
     p->slice = (nd_arg){header + PART_HEADER, size};
 }
 
+/* Lets the last header also serve this participant. */
+static void continue_slice(dist_txn *s, uint8_t *header, participant *p, uint32_t size)
+{
+    put16(header + 2, get16(header + 2) | RECORD_SPANS);
+    put32(header + 4, get32(header + 4) + size);
+    p->slice = (nd_arg){s->record.p + s->record.len, size};
+}
+
 bool commit_record_from_shares(const nd_engine *e, dist_txn *s)
 {
     slice_layout slices[ND_VSHARDS];
@@ -61,11 +71,18 @@ bool commit_record_from_shares(const nd_engine *e, dist_txn *s)
     ND_ASSERT(s->record.len == 0);
     const size_t size = s->n * (size_t)(PART_HEADER + time_size) + commands_size;
     uint8_t *spare = bytes_reserve(&s->record, size + counts_size) + size; /* for counts that are not in the record */
+    uint8_t *header = NULL;
     for (uint32_t i = 0; i < s->n; i++) {
         participant *p = &s->parts[i];
         slice_layout *at = &slices[i];
         const bool has_time = at->size && !s->lacks_time;
-        begin_slice(s, p, at->size + (has_time ? time_size + at->counts_len : 0));
+        const uint32_t slice_size = at->size + (has_time ? time_size + at->counts_len : 0);
+        if (i > 0 && at->size && slices[i - 1].size && e->level >= ND_LEVEL_GROUP_STEPS) {
+            continue_slice(s, header, p, slice_size);
+        } else {
+            header = s->record.p + s->record.len;
+            begin_slice(s, p, slice_size);
+        }
         at->counts = has_time ? slice_append_time(e, &s->record, p->vshard, &time, at->counts_len) : spare;
         spare += has_time ? 0 : at->counts_len;
         p->counts = (nd_arg){at->counts, at->counts_len};
@@ -101,7 +118,15 @@ void commit_record_from_participants(dist_txn *s)
 uint32_t commit_record_adopt(dist_txn *s, uint8_t *record, size_t len)
 {
     s->record = (bytes){record, len, len};
-    for (size_t at = 0; at < len; at += PART_HEADER + get32(record + at + 4))
-        participant_new(s, get16(record + at))->slice = (nd_arg){record + at + PART_HEADER, get32(record + at + 4)};
+    for (size_t at = 0; at < len; at += PART_HEADER + get32(record + at + 4)) {
+        const nd_arg commands = {record + at + PART_HEADER, get32(record + at + 4)};
+        vshard_step slice;
+        if (!(get16(record + at + 2) & RECORD_SPANS)) {
+            participant_new(s, get16(record + at))->slice = commands;
+            continue;
+        }
+        for (step_walk w = walk_slices(&commands); next_vshard_step(&w, &slice);)
+            participant_new(s, slice.vshard)->slice = slice.encoded;
+    }
     return len ? get16(record + 2) : 0;
 }

@@ -1,7 +1,8 @@
 /* commit_record.h: a transaction's commit record, of which its participants' slices are views.
  *
  * For each participant, the record has a u16 vShard, u16 RECORD_* flags, a u32 length, and so many bytes of commands, as
- * in a log entry. The participants are in any order.
+ * in a log entry. The participants are in any order. With RECORD_SPANS, one header serves several participants: those
+ * that its commands name, which are in ascending order.
  */
 #ifndef ND_GROUPS_TXN_COMMIT_RECORD_H
 #define ND_GROUPS_TXN_COMMIT_RECORD_H
@@ -10,6 +11,7 @@
 #define RECORD_EARLY 1       /* the record was logged before all locks were held */
 #define RECORD_LACKS_TIME 2  /* an early record whose slices must be sent with the latest time of the locks */
 #define RECORD_CONDITIONAL 4 /* an early record that commits only if no lock is void */
+#define RECORD_SPANS 8
 
 /* Builds the record of a batch of commands from its members' shares. The members have the same order in all slices.
  * Returns whether any slice has a command. */

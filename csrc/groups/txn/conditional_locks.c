@@ -5,14 +5,26 @@
 
 #include "groups/log/batch.h"
 #include "groups/queues/lock_table.h"
+#include "groups/requests/group_steps.h"
 #include "groups/rows/run.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/execute.h"
 
+static bool has_slice_for(const nd_engine *e, const command *c, uint32_t vshard)
+{
+    vshard_step slice;
+    for (step_walk w = walk_group_step(e, c->row, c->argv); next_vshard_step(&w, &slice);)
+        if (slice.vshard == vshard)
+            return true;
+    return false;
+}
+
 static bool may_change_keys(const nd_engine *e, const command *c, uint32_t vshard)
 {
-    const bool keeps_keys = c->row == e->lock_row || c->row == e->time_row || c->row == e->coordinator->commit_row ||
-                            c->row == e->coordinator->settled_row;
+    if (c->row == e->group_slices_row)
+        return has_slice_for(e, c, vshard);
+    const bool keeps_keys = c->row == e->lock_row || c->row == e->group_locks_row || c->row == e->time_row ||
+                            c->row == e->coordinator->commit_row || c->row == e->coordinator->settled_row;
     return !keeps_keys && (c->vshard == vshard || c->vshard == ND_VSHARD_NONE);
 }
 

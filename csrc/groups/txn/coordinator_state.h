@@ -94,6 +94,7 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     struct unsettled_txn *unsettled; /* as a replica of group 0: commit records that list members (commit_receipts.h) */
     outgoing_bundles bundles[ND_WORKERS_MAX]; /* by worker */
     bytes timed_slice;                        /* a slice of a received bundle, until it is submitted */
+    bytes joined_steps, joined_counts;        /* the arguments of a group step, until it is in a bundle */
     bytes shares;  /* those of a client's transaction, until they are sent (turn/divided.h) */
     bytes results; /* a member's results, until they are sent */
     uint16_t

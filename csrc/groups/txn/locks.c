@@ -19,9 +19,11 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/levels.h"
 #include "base/ringset.h"
 #include "channels/notify.h"
 #include "clients/costs.h"
+#include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
 #include "groups/log/receipts.h"
@@ -97,6 +99,24 @@ static uint32_t blocking_vshard(const nd_engine *e, uint32_t vshard, const nd_tx
     return first && (first->state == STATE_UNLOCKED || nd_tx_cmp(&first->tx, tx) < 0) ? barrier - 1u : ND_VSHARD_NONE;
 }
 
+static bool is_new_lock(const vshard_lock *v, const nd_tx *tx)
+{
+    return v->state == STATE_UNLOCKED || nd_tx_cmp(&v->tx, tx) < 0;
+}
+
+/* Gives the vShard to a transaction whose lock request is about to be submitted. The caller adds its keys. */
+static void begin_lock(nd_engine *e, uint32_t vshard, const nd_tx *tx)
+{
+    vshard_lock *v = &e->locks->v[vshard];
+    v->tx = *tx;
+    v->since_us = e->now_us;
+    v->unlogged = v->state == STATE_UNLOCKED ? vshard_group(e, vshard)->stamp + 1 : 0;
+    v->keys = (lock_keys){0};
+    if (v->state == STATE_UNLOCKED)
+        v->covered = v->keys;
+    set_lock_state(e, vshard, STATE_LOCKING);
+}
+
 /* Logs a lock request, or queues it if the vShard is busy. Syntax: nd.claim transaction terms watches reads
  * The terms name the keys to lock (key_sets.h). They end with one more byte if the transaction needs space. */
 static void handle_lock_request(nd_engine *e, const vshard_request *req)
@@ -109,7 +129,7 @@ static void handle_lock_request(nd_engine *e, const vshard_request *req)
         return;
     /* A request from the lock holder or an earlier transaction goes straight to the log; applying it decides the
      * reply. */
-    if (v->state == STATE_UNLOCKED || nd_tx_cmp(&v->tx, &tx) < 0) {
+    if (is_new_lock(v, &tx)) {
         uint32_t at = blocking_vshard(e, req->vshard, &tx);
         if (at != ND_VSHARD_NONE) {
             if (find_waiting_lock_request(e, at, req->vshard, &tx)) /* a duplicate of a queued request */
@@ -124,13 +144,7 @@ static void handle_lock_request(nd_engine *e, const vshard_request *req)
         }
         if (postpone_step_for_checkpoint(e, req->to))
             return;
-        v->tx = tx;
-        v->since_us = e->now_us;
-        v->unlogged = v->state == STATE_UNLOCKED ? vshard_group(e, req->vshard)->stamp + 1 : 0;
-        v->keys = (lock_keys){0};
-        if (v->state == STATE_UNLOCKED)
-            v->covered = v->keys;
-        set_lock_state(e, req->vshard, STATE_LOCKING);
+        begin_lock(e, req->vshard, &tx);
     }
     lock_keys_add_terms(&v->keys, &req->argv[2]);
     lock_keys_add_terms(&v->covered, &req->argv[2]);
@@ -182,6 +196,96 @@ static void handle_slice_request(nd_engine *e, const vshard_request *req)
     deliver_reply(e, req->to, reply.ptr, reply.len);
 }
 
+/* ---- group steps, before they are logged ---- */
+
+/* Whether the group's log can take a step for several vShards. A split divides the gathered writes by their vShards. */
+static bool takes_group_steps(const nd_engine *e, const group *g)
+{
+    return e->level >= ND_LEVEL_GROUP_STEPS && !g->splitting;
+}
+
+static bool can_lock_at_once(nd_engine *e, const group *g, uint32_t vshard, const nd_tx *tx)
+{
+    if (vshard > g->last) {
+        MARK("group-step-spans-a-split");
+        return false;
+    }
+    return is_new_lock(&e->locks->v[vshard], tx) && blocking_vshard(e, vshard, tx) == ND_VSHARD_NONE &&
+           !halted_participant_error(e, vshard) && !DISTURBS("group-step-omits-a-lock");
+}
+
+static void add_keys_of_step(lock_keys *k, const vshard_step *lock)
+{
+    if (lock->is_whole)
+        lock_keys_add_all(k, true);
+    lock_keys_add_bits(k, &lock->keys);
+}
+
+/* For the planner, a group step weighs as much as its vShards' own steps. submit_write counts the first. */
+static void count_vshard_step(nd_engine *e, const vshard_request *req, uint32_t vshard)
+{
+    if (vshard != req->vshard)
+        count_group_command(e, vshard);
+}
+
+/* Logs those locks of nd.claims that need not wait. */
+static void handle_group_locks(nd_engine *e, const vshard_request *req)
+{
+    const group *g = vshard_group(e, req->vshard);
+    const bool is_refused =
+        e->waits.backlog.store_overflows || (e->refuse >= 0 && lock_request_needs_storage(&req->argv[2]));
+    bytes *taken = &e->locks->taken;
+    vshard_step lock;
+    nd_tx tx;
+    if (is_refused || !takes_group_steps(e, g) || !nd_tx_decode(&req->argv[1], &tx)) {
+        deliver_reply(e, req->to, &(uint8_t){GROUP_STEP_REPLY}, 1);
+        return;
+    }
+    for (step_walk w = walk_group_locks(&req->argv[3]); next_vshard_step(&w, &lock);)
+        prefetch_lock_state(&e->locks->v[lock.vshard]);
+    taken->len = 0;
+    for (step_walk w = walk_group_locks(&req->argv[3]); next_vshard_step(&w, &lock);) {
+        if (!can_lock_at_once(e, g, lock.vshard, &tx))
+            continue;
+        begin_lock(e, lock.vshard, &tx);
+        add_keys_of_step(&e->locks->v[lock.vshard].keys, &lock);
+        add_keys_of_step(&e->locks->v[lock.vshard].covered, &lock);
+        bytes_add(taken, lock.encoded.ptr, lock.encoded.len);
+        count_vshard_step(e, req, lock.vshard);
+    }
+    const nd_arg argv[4] = {req->argv[0], req->argv[1], req->argv[2], bytes_view(taken)};
+    if (taken->len)
+        submit_write(e, &(vshard_request){req->row, req->vshard, 4, argv, req->to}, NULL);
+    else
+        deliver_reply(e, req->to, &(uint8_t){GROUP_STEP_REPLY}, 1);
+}
+
+/* Logs nd.slices, if the transaction holds all its locks and they are still in one group. */
+static void handle_group_slices(nd_engine *e, const vshard_request *req)
+{
+    const group *g = vshard_group(e, req->vshard);
+    uint16_t vshards[ND_VSHARDS];
+    uint32_t n = 0;
+    vshard_step slice;
+    nd_tx tx;
+    bool holds = takes_group_steps(e, g) && nd_tx_decode(&req->argv[1], &tx) && !DISTURBS("group-slices-return");
+    for (step_walk w = walk_slices(&req->argv[4]); holds && next_vshard_step(&w, &slice);) {
+        const vshard_lock *v = &e->locks->v[slice.vshard];
+        holds = slice.vshard <= g->last && v->state != STATE_UNLOCKED && nd_tx_cmp(&v->tx, &tx) == 0;
+        vshards[n++] = (uint16_t)slice.vshard;
+    }
+    if (!holds) {
+        deliver_reply(e, req->to, &(uint8_t){GROUP_STEP_REPLY}, 1);
+        return;
+    }
+    MARK("group-slices-are-logged");
+    for (uint32_t i = 0; i < n; i++) {
+        set_lock_state(e, vshards[i], STATE_UNLOCKING);
+        count_vshard_step(e, req, vshards[i]);
+    }
+    submit_write(e, req, NULL);
+}
+
 /* ---- commands of a transaction on one vShard ---- */
 
 /* Returns the vShard's version, against which the coordinator validates its cached values. The count starts from a
@@ -198,17 +302,30 @@ static bool is_cached_copy_current(const nd_engine *e, const nd_cmdrow *row, uin
     return asks && e->argv[2].len == 8 && get64(e->argv[2].ptr) == vshard_version(e, vshard);
 }
 
+typedef struct member_counts { /* the numbers of commands that the members of a batch have in a slice */
+    nd_arg left;
+    uint32_t width; /* of each number: 4, or 1 in a group step */
+} member_counts;
+
+static uint32_t next_member_count(member_counts *counts)
+{
+    const uint32_t count = counts->width == 1 ? counts->left.ptr[0] : get32(counts->left.ptr);
+    counts->left = (nd_arg){counts->left.ptr + counts->width, counts->left.len - counts->width};
+    return count;
+}
+
 /* Runs the commands and appends each reply after its u32 length. Unless `writes` is set, all must be reads. The
  * internal command `nd.time ms [counts]` sets the key-expiry time for the commands after it. A batch gives `counts`: the
  * number of commands of each member, as u32 values, so that each has its own limit on results. Without them, the
  * commands are script writes that the coordinator has already made in its key cache. If `common` is
- * ND_VSHARD_NONE, each command runs in the vShard that it names. */
-static void run_commands(nd_engine *e, uint32_t common, const nd_arg *commands, const entry_time *at_all, bool writes,
-                         nd_reply *reply)
+ * ND_VSHARD_NONE, each command runs in the vShard that it names. The `given` counts of a group step take the
+ * place of that first command. */
+static void run_counted_commands(nd_engine *e, uint32_t common, const nd_arg *commands, const nd_arg *given,
+                                 const entry_time *at_all, bool writes, nd_reply *reply)
 {
-    uint32_t number = 0, left = 0; /* left: how many commands the current member still has */
+    uint32_t number = given != NULL, left = 0; /* left: how many commands the current member still has */
     size_t member_begun = 0;
-    nd_arg counts = {0};
+    member_counts counts = {given ? *given : (nd_arg){0}, 1};
     int64_t now_ms = at_all->now_ms;
     for (size_t at = 0; at < commands->len && !e->fatal; number++) {
         const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
@@ -219,13 +336,12 @@ static void run_commands(nd_engine *e, uint32_t common, const nd_arg *commands, 
         if (row == e->time_row) {
             now_ms = entry_time_parse(&e->argv[1]);
             e->locks->copied = argc == 2;
-            counts = argc > 2 ? e->argv[2] : counts;
+            counts = argc > 2 ? (member_counts){e->argv[2], 4} : counts;
             continue;
         }
         size_t begun = reply->len;
-        if (left == 0 && counts.len >= 4) {
-            left = get32(counts.ptr);
-            counts = (nd_arg){counts.ptr + 4, counts.len - 4};
+        if (left == 0 && counts.left.len >= counts.width) {
+            left = next_member_count(&counts);
             member_begun = begun;
         }
         left -= left > 0;
@@ -252,6 +368,12 @@ static void run_commands(nd_engine *e, uint32_t common, const nd_arg *commands, 
         put32(reply->buf + begun, (uint32_t)(reply->len - begun - 4));
     }
     e->locks->copied = false;
+}
+
+static void run_commands(nd_engine *e, uint32_t common, const nd_arg *commands, const entry_time *when, bool writes,
+                         nd_reply *reply)
+{
+    run_counted_commands(e, common, commands, NULL, when, writes, reply);
 }
 
 /* Sends keymiss notifications for the keys that these reads did not find. */
@@ -475,8 +597,27 @@ static bool commands_are_well_formed(nd_engine *e, const nd_arg *commands, uint3
     return true;
 }
 
+static bool group_step_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                      uint32_t argc)
+{
+    const bool has_slices = row == e->group_slices_row;
+    if (!nd_cmdrow_arity_fits(row, argc) || argv[1].len != ND_TX_BYTES || !argv[argc - 1].len)
+        return false;
+    if (has_slices ? argv[2].len != 0 && argv[2].len != 8
+                   : argv[2].len / 2 != 1 || argv[2].ptr[0] & ~TERMS_EACH_WATCH || argv[2].ptr[1])
+        return false;
+    step_walk w = walk_group_step(e, row, argv);
+    for (vshard_step step; next_vshard_step(&w, &step); vshard = step.vshard + 1)
+        if (step.vshard < vshard || step.vshard >= ND_VSHARDS ||
+            (has_slices && !commands_are_well_formed(e, &step.encoded, step.vshard)))
+            return false;
+    return w.rest.len == 0;
+}
+
 bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
+    if (is_group_step(e, row))
+        return group_step_is_well_formed(e, row, vshard, argv, argc);
     if (row == e->optimistic_read_row)
         return argc == 3 && (argv[1].len == HOW_BYTES || argv[1].len == HOW_UNTIMED_BYTES) &&
                commands_are_well_formed(e, &argv[2], vshard);
@@ -490,7 +631,7 @@ bool locks_handle_request(nd_engine *e, const vshard_request *req)
 {
     const locks *k = e->locks;
     if (req->row != e->lock_row && req->row != e->slice_row && req->row != e->optimistic_read_row &&
-        req->row != e->worker_read_row)
+        req->row != e->worker_read_row && !is_group_step(e, req->row))
         return false;
     if (!k->known)
         locks_load(e);
@@ -498,6 +639,10 @@ bool locks_handle_request(nd_engine *e, const vshard_request *req)
         handle_lock_request(e, req);
     else if (req->row == e->slice_row)
         handle_slice_request(e, req);
+    else if (req->row == e->group_locks_row)
+        handle_group_locks(e, req);
+    else if (req->row == e->group_slices_row)
+        handle_group_slices(e, req);
     else if (req->row == e->worker_read_row)
         handle_worker_read(e, req->argv, req->to);
     else
@@ -507,27 +652,29 @@ bool locks_handle_request(nd_engine *e, const vshard_request *req)
 
 /* ---- applying log entries ---- */
 
-static void list_slice_keys(nd_engine *e, const bytes *entry, const op *o, nd_prefetch_list *rows)
+static void list_rows_of_step(nd_engine *e, uint32_t vshard, nd_arg commands, nd_prefetch_list *rows)
 {
-    size_t at = o->offset + 4;
-    ND_ASSERT(decode_args(e, entry->p, entry->len, &at) == 3);
-    const txn_request slice = {.commands = e->argv[2]};
+    const txn_request slice = {.commands = commands};
     command c;
-    at = 0;
+    size_t at = 0;
+    prefetch_lock_state(&e->locks->v[vshard]);
+    nd_lock_list_for_prefetch(e->store, rows, vshard);
     for (uint32_t n = 0; n < PREFETCHED_COMMANDS && next_command(e, &slice, &at, &c); n++)
         if (c.row != e->time_row && c.argc > 1)
-            nd_store_list_for_prefetch(e->store, rows, o->vshard, ND_TYPE_STRING, &c.argv[1]);
+            nd_store_list_for_prefetch(e->store, rows, vshard, ND_TYPE_STRING, &c.argv[1]);
 }
 
 void locks_list_rows_for_prefetch(nd_engine *e, const batch *b, nd_prefetch_list *rows)
 {
     for (const op *o = b->ops; o < b->ops + b->n_ops; o++) {
-        if (o->row != e->lock_row && o->row != e->slice_row)
-            continue;
-        prefetch_lock_state(&e->locks->v[o->vshard]);
-        nd_lock_list_for_prefetch(e->store, rows, o->vshard);
-        if (o->row == e->slice_row)
-            list_slice_keys(e, &b->entry, o, rows);
+        vshard_step step;
+        if (o->row == e->lock_row)
+            list_rows_of_step(e, o->vshard, (nd_arg){0}, rows);
+        else if (o->row == e->slice_row)
+            list_rows_of_step(e, o->vshard, batch_request_of(e, b, o).argv[2], rows);
+        else if (is_group_step(e, o->row))
+            for (step_walk w = walk_group_step(e, o->row, batch_request_of(e, b, o).argv); next_vshard_step(&w, &step);)
+                list_rows_of_step(e, step.vshard, w.has_slices ? step.encoded : (nd_arg){0}, rows);
     }
 }
 
@@ -549,6 +696,7 @@ static void apply_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
 {
     const nd_arg watches = argv[3], reads = argv[4];
     const bool of_batch = lock_request_flags(&argv[2]) & TERMS_EACH_WATCH;
+    const size_t begun = reply->len;
     nd_tx tx;
     run(e, e->lock_row, vshard, argv, argc, when, reply);
     const nd_lock held = read_stored_lock(e, vshard);
@@ -565,7 +713,7 @@ static void apply_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
     const bool replaced = nd_tx_cmp(&held.last, &tx) > 0;
     const int64_t locked_ms =
         replaced ? nd_lock_timestamp_of_txn(e->store, vshard, &tx) : held.now_ms; /* the page is in memory */
-    reply->len = 0;
+    reply->len = begun;
     const uint8_t granted = nd_store_fence_state(e->store, vshard) > 0 ? LOCK_FENCED : LOCK_HELD;
     const uint8_t status = busy ? LOCK_BUSY : !is_open ? LOCK_OVER : holds ? granted : LOCK_WATCH_CHANGED;
     nd_reply_raw(reply, &status, 1);
@@ -579,20 +727,22 @@ static void apply_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
         run_commands(e, vshard, &reads, &(entry_time){when->stamp, held.now_ms, when->seed}, false, reply);
 }
 
-static void apply_txn_writes_and_unlock(nd_engine *e, uint32_t vshard, const nd_arg *argv, const entry_time *when,
-                                        nd_reply *reply)
+/* `time` is that of a group step, or empty. */
+static void apply_txn_writes_and_unlock(nd_engine *e, const nd_arg *number, const vshard_step *slice,
+                                        const nd_arg *time, const entry_time *when, nd_reply *reply)
 {
-    const nd_arg commands = argv[2];
+    const uint32_t vshard = slice->vshard;
     nd_tx tx;
     entry_time then = *when;
-    int ended = nd_tx_decode(&argv[1], &tx) ? nd_lock_release(e->store, vshard, &tx, &then.now_ms) : 0;
+    int ended = nd_tx_decode(number, &tx) ? nd_lock_release(e->store, vshard, &tx, &then.now_ms) : 0;
     store_failed(e, ended);
-    reply->len = 0;
+    if (time->len)
+        then.now_ms = (int64_t)get64(time->ptr);
     if (ended > 0) {
         nd_reply_raw(reply, &(uint8_t){LOCK_APPLIED}, 1);
-        run_commands(e, vshard, &commands, &then, true, reply);
+        run_counted_commands(e, vshard, &slice->encoded, time->len ? &slice->counts : NULL, &then, true, reply);
     } else if (!nd_reply_is_unheard(reply)) {
-        const nd_arg repeated = reply_to_repeated_slice(e, vshard, &argv[1], &commands);
+        const nd_arg repeated = reply_to_repeated_slice(e, vshard, number, &slice->encoded);
         nd_reply_raw(reply, repeated.ptr, repeated.len);
     }
     nd_lock held = {0};
@@ -601,20 +751,44 @@ static void apply_txn_writes_and_unlock(nd_engine *e, uint32_t vshard, const nd_
     sync_lock_state(e, vshard, &held);
 }
 
+static void replace_reply_if_damaged(nd_engine *e, uint32_t vshard, nd_reply *reply, size_t begun)
+{
+    if (!disk_damage_needs_successor(e, vshard))
+        return;
+    reply->len = begun;
+    nd_reply_error(reply, e->texts[ND_TEXT_DEPOSED]);
+}
+
 void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                                   uint32_t argc, const entry_time *when, nd_reply *reply)
 {
     if (row == e->lock_row) {
         apply_lock(e, vshard, argv, argc, when, reply);
     } else if (row == e->slice_row) {
-        apply_txn_writes_and_unlock(e, vshard, argv, when, reply);
+        apply_txn_writes_and_unlock(e, &argv[1], &(vshard_step){.vshard = vshard, .encoded = argv[2]}, &(nd_arg){0},
+                                    when, reply);
     } else {
         run(e, row, vshard, argv, argc, when, reply);
         commit_receipts_apply(e, row, argv, argc);
     }
-    if (disk_damage_needs_successor(e, vshard)) {
-        reply->len = 0;
-        nd_reply_error(reply, e->texts[ND_TEXT_DEPOSED]);
+    replace_reply_if_damaged(e, vshard, reply, 0);
+}
+
+void locks_apply_vshard_step(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, const vshard_step *step,
+                             const entry_time *when, nd_reply *reply)
+{
+    const entry_time own = {when->stamp, when->now_ms, command_seed(when->seed, step->vshard)};
+    const nd_arg none = text_arg("");
+    const size_t begun = reply->len;
+    if (row == e->group_locks_row)
+        apply_lock(e, step->vshard, (nd_arg[]){argv[0], argv[1], argv[2], none, none}, 5, &own, reply);
+    else
+        apply_txn_writes_and_unlock(e, &argv[1], step, &argv[2], &own, reply);
+    replace_reply_if_damaged(e, step->vshard, reply, begun);
+    const group *g = replicated_group_of(e, step->vshard);
+    if (g && !reply->discard && reply->len > begun && reply->buf[begun] == LOCK_APPLIED) {
+        const nd_arg results = {reply->buf + begun, (uint32_t)(reply->len - begun)};
+        receipts_keep(e, g, &(receipt){slice_receipt_tag(&argv[1], step->vshard), RECEIPT_REPLY, results});
     }
 }
 

@@ -15,6 +15,7 @@
  */
 #ifndef ND_GROUPS_TXN_LOCKS_H
 #define ND_GROUPS_TXN_LOCKS_H
+#include "groups/requests/group_steps.h"
 #include "groups/requests/request.h"
 #include "groups/rows/entry_time.h"
 
@@ -32,8 +33,8 @@ enum lock_reply {
     LOCK_APPLIED = 'd'        /* nd.slice: the commands ran and the lock is released; results follow */
 };
 
-/* Whether a lock request (nd.claim), apply request (nd.slice) or optimistic read (nd.glance) from another node is well
- * formed. */
+/* Whether a lock request (nd.claim), apply request (nd.slice), group step or optimistic read (nd.glance) from another
+ * node is well formed. */
 bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Returns the row of the command at offset *at, and advances *at. Returns NULL unless it is validly encoded, as in a log
  * entry, and can run in this vShard. */
@@ -41,9 +42,12 @@ const nd_cmdrow *locks_check_next_command(nd_engine *e, const nd_arg *commands, 
 /* Applies a committed command of the distributed transaction protocol, such as a lock request (nd.claim). */
 void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                                   uint32_t argc, const entry_time *when, nd_reply *reply);
+/* Applies one vShard's part of the group step in `argv`, and appends its reply. */
+void locks_apply_vshard_step(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, const vshard_step *step,
+                             const entry_time *when, nd_reply *reply);
 void locks_tick(nd_engine *e); /* asks the coordinator for the outcome of transactions that hold locks too long */
 /* Handles a distributed transaction's request from any worker: nd.claim (lock a vShard), nd.slice (write to it and
- * unlock) or nd.glance (optimistic read). Returns false for any other command. */
+ * unlock), a group step of either, or nd.glance (optimistic read). Returns false for any other command. */
 bool locks_handle_request(nd_engine *e, const vshard_request *req);
 /* Lists the rows that a batch's lock requests and slices will use, before it is applied. */
 void locks_list_rows_for_prefetch(nd_engine *e, const batch *b, nd_prefetch_list *rows);

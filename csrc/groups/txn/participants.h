@@ -20,21 +20,25 @@
 
 typedef struct participant { /* one vShard of a transaction; the fields that a batch of commands uses come first */
     uint16_t vshard;
-    bool awaited;         /* a request to this vShard has not been answered yet */
-    bool applied;         /* the vShard has applied its commands, and their results have arrived */
-    bool lost;            /* the vShard has applied its commands, but their results were lost */
-    int64_t now_ms;       /* when the lock was taken, by the time that judges key expiry */
-    uint64_t asked_ms;    /* since when lock requests have gone unanswered, or 0 */
-    uint64_t heard_ms;    /* when it last granted or released a lock, applied a slice or sent a progress notice */
-    uint64_t owed_ms;     /* since when it has been silent about a request, or 0 */
-    uint64_t version;     /* version of the vShard's rows, to validate cached copies (txn/key_cache.h) */
-    nd_arg slice;         /* its commands in the commit record, which it applies after the commit */
-    nd_arg counts;        /* in a batch: how many of those commands each member has, as u32 values */
-    bytes results;        /* replies to `reads` or to `slice` */
-    size_t at;            /* offset of the next unread reply in `results` */
-    bytes watches, reads; /* watched keys to check and commands to read, once the vShard is locked */
-    requested_keys keys;  /* the keys to lock, if the transaction locks by key */
-    bytes commands;       /* collects its slice, unless the transaction is a batch of commands */
+    bool awaited;      /* a request to this vShard has not been answered yet */
+    bool applied;      /* the vShard has applied its commands, and their results have arrived */
+    bool lost;         /* the vShard has applied its commands, but their results were lost */
+    bool is_carried;   /* the step that falls due next is already in a group request (coordinator/group_requests.h) */
+    uint8_t last_step; /* the kind of its last request as enum nd_due, or 0 */
+    uint16_t group_request; /* if that was a group request: the participant that its replies name; else 0 */
+    uint16_t group_end;     /* if it has begun a group request: the index after that group's participants */
+    int64_t now_ms;         /* when the lock was taken, by the time that judges key expiry */
+    uint64_t asked_ms;      /* since when lock requests have gone unanswered, or 0 */
+    uint64_t heard_ms;      /* when it last granted or released a lock, applied a slice or sent a progress notice */
+    uint64_t owed_ms;       /* since when it has been silent about a request, or 0 */
+    uint64_t version;       /* version of the vShard's rows, to validate cached copies (txn/key_cache.h) */
+    nd_arg slice;           /* its commands in the commit record, which it applies after the commit */
+    nd_arg counts;          /* in a batch: how many of those commands each member has, as u32 values */
+    bytes results;          /* replies to `reads` or to `slice` */
+    size_t at;              /* offset of the next unread reply in `results` */
+    bytes watches, reads;   /* watched keys to check and commands to read, once the vShard is locked */
+    requested_keys keys;    /* the keys to lock, if the transaction locks by key */
+    bytes commands;         /* collects its slice, unless the transaction is a batch of commands */
     read_mark seen;
     uint32_t changes; /* this worker's count of the vShard's writes when the optimistic read began */
 } participant;
