@@ -134,19 +134,31 @@ class Load(contextlib.ExitStack):
         self.completed = 0
         self.measured = 0
 
-    def add_clients(self, count: int, ports: Sequence[int], requests: Sequence[Request], is_measured: bool) -> None:
+    def add_clients(
+        self,
+        count: int,
+        ports: Sequence[int],
+        requests: Sequence[Request],
+        is_measured: bool,
+        greeting: Request | None = None,
+    ) -> None:
         shared = itertools.cycle(requests)
         for port in itertools.islice(itertools.cycle(ports), count):
             connection = self.enter_context(socket.create_connection((HOST, port)))
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._poller.register(connection, select.EPOLLIN)
-            self._clients[connection.fileno()] = Client(connection, shared, is_measured)
+            own = itertools.chain([greeting], shared) if greeting else shared
+            self._clients[connection.fileno()] = Client(connection, own, is_measured)
 
-    def run(self, seconds: float) -> None:
-        """Lasts longer if no measured transaction has ended by then. The last transactions stay in flight."""
+    def send_all(self) -> None:
+        """Makes every idle client send a request."""
         for client in self._clients.values():
             if not client.awaited_lines:
                 client.send()
+
+    def run(self, seconds: float) -> None:
+        """Lasts longer if no measured transaction has ended by then. The last transactions stay in flight."""
+        self.send_all()
         end, measured = time.monotonic() + seconds, self.measured
         while time.monotonic() < end or self.measured == measured:
             for client in self._answered_clients():

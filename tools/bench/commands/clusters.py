@@ -12,6 +12,7 @@ import click
 from tools.bench import catchup as catchup_run
 from tools.bench import cluster as cluster_run
 from tools.bench import mirror as mirror_run
+from tools.bench import pipelines as pipeline_run
 from tools.bench import report
 from tools.bench import startup as start_run
 from tools.bench import transactions as transaction_run
@@ -41,6 +42,28 @@ def transactions(base: Path, baseline: Path, workloads: tuple[str, ...], **optio
     with contextlib.closing(measured):
         for comparison in measured:
             console.print(*transaction_run.describe(comparison), sep="\n", highlight=False)
+
+
+@main.command()
+@directory_option
+@click.option("--workers", default=4, show_default=True, type=click.IntRange(1), help="Of each node.")
+@click.option("--replicated", is_flag=True, help="Use three nodes instead of one.")
+@click.option(
+    "--shape",
+    "shapes",
+    multiple=True,
+    default=[(50, 8), (50, 32), (50, 256), (1, 32)],
+    show_default=True,
+    type=(click.IntRange(1), click.IntRange(1, 4096)),
+    help="Connections, and SETs in a pipeline.",
+)
+@click.option("--turns", default=12, show_default=True, type=click.IntRange(2), help="Of each order.")
+def pipelines(base: Path, workers: int, replicated: bool, shapes: tuple[tuple[int, int], ...], turns: int) -> None:
+    """Compares the cost of pipelined SETs in strict order with that in slot order."""
+    measured = pipeline_run.compare(base, [pipeline_run.Shape(*shape) for shape in shapes], workers, replicated, turns)
+    with contextlib.closing(measured):
+        for line in measured:
+            console.print(line, highlight=False)
 
 
 @main.command()
