@@ -157,6 +157,37 @@ def test_only_a_change_within_a_read_range_is_a_conflict(node, client, meanwhile
     assert column(client, "SELECT id FROM t WHERE id = 4000") == [4000] * (not conflicts)
 
 
+def test_a_large_isolated_transaction_checks_only_new_reads_and_sees_one_state(node, client):
+    def watches():
+        with node.client() as keys:
+            return keys.info("commandstats")["cmdstat_watch"]["calls"]
+
+    def cost(text):
+        before = watches()
+        client.execute(text)
+        return watches() - before
+
+    client.execute("CREATE TABLE walked (id int PRIMARY KEY, n int)")
+    client.execute("INSERT INTO walked SELECT i, 0 FROM generate_series(1, 6000) i")
+    by_key, by_range = "SELECT n FROM walked WHERE id = {}", "SELECT n FROM walked WHERE id BETWEEN {0} AND {0} + 1"
+    with connected(node) as other:
+        for read in (by_key, by_range):
+            other.execute(read.format(1))
+            client.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+            client.execute(read.format(1))
+            first = cost(read.format(3))
+            for low in range(0, 5000, 1000):
+                client.execute(f"SELECT n FROM walked WHERE id IN {tuple(range(low, low + 1000))}")
+            assert cost(read.format(5100)) <= first + 1
+            other.execute("UPDATE walked SET n = n + 1 WHERE id = 5200")
+            assert client.execute(read.format(5200)).fetchone()[0] > 0, "the earlier reads still hold"
+            other.execute("UPDATE walked SET n = n + 1 WHERE id IN (1, 5300)")
+            with pytest.raises(psycopg.errors.SerializationFailure):
+                client.execute(read.format(5300))
+            client.execute("ROLLBACK")
+    client.execute("DROP TABLE walked")
+
+
 def test_serializable_commits_neither_skew_nor_starve(node, client):
     def fill(number):
         with connected(node) as own:

@@ -62,6 +62,11 @@ def watch_names_for_prefix(prefix: str) -> list[bytes]:
     return [PREFIX_NAME % (tag, start) for tag in hash_tags().values()]
 
 
+def watch_name_for_prefix_of_key(prefix: bytes, key: bytes) -> bytes:
+    """The one of these names that covers the key."""
+    return PREFIX_NAME % (hash_tags()[vshard_of_slot(slot_of_key(key))], prefix[:PREFIX_BYTES])
+
+
 def is_prefix_name(name: bytes) -> bool:
     return name.startswith(PREFIX_NAME.partition(b"{")[0])
 

@@ -54,6 +54,7 @@ from workers.engines.sql.txn.marks import (
     key_exists,
     watch_names_for_prefix,
 )
+from workers.engines.sql.txn.quiet_tables import READS_MIN, QuietTables
 from workers.engines.sql.txn.ranges import PendingMembers, SeenRange, compare_command
 from workers.engines.sql.txn.renewal import MarkedKey, MarkRenewal, has_value
 from workers.engines.sql.txn.undo_log import UndoLog
@@ -183,6 +184,7 @@ class Transaction:
     def _forget_reads(self) -> None:
         self._read: Marks = {}
         self._ranges: set[SeenRange] = set()
+        self._quiet = QuietTables()
         self._row_counts: dict[int, int] = {}  # the sizes of scanned tables, by their numbers
         self.outlasts_statement = False  # it cannot be run again after a conflict, so its marks must be renewable
         self._renewal = MarkRenewal(self.keys, self._newest)
@@ -281,14 +283,32 @@ class Transaction:
 
     async def add_reads(self, marks: Marks, ranges: Collection[SeenRange] = (), verifies: bool = True) -> None:
         """Adds to the reads of an isolated transaction, if there is an instant at which they all hold."""
-        if len(marks.keys() | self._read.keys()) + len(self._ranges) + len(ranges) > ROWS_MAX:
+        new = {name: mark for name, mark in marks.items() if name not in self._read}
+        if (earlier := len(self._read) + len(self._ranges)) + len(new) + len(ranges) > ROWS_MAX:
             raise SqlError(*READS_TOO_MUCH)
         if not verifies:
+            self._quiet.forget_marks()
             await self._note_digests(marks)
+        elif earlier >= READS_MIN:
+            await self._verify_beside_many_reads(marks, ranges)
         elif await self._changed_reads(marks, ranges):
             raise StaleRead
-        self._read = marks | self._read
+        self._read |= new
         self._ranges.update(ranges)
+
+    async def _verify_beside_many_reads(self, marks: Marks, ranges: Collection[SeenRange]) -> None:
+        """Checks the earlier reads only if the new ones may have changed since that was last done."""
+        keys = [*marks, *(bucket for one in ranges for bucket in one.span.buckets)]
+        covering = self._quiet.marks_covering(keys)
+        is_covered = covering is not None and not await self.keys.changed_ranges(ranges)
+        if is_covered and await self._note_digests(marks, covering or ()) == marks | (covering or {}):
+            return
+        self._quiet.forget_marks()
+        names = self._quiet.names_to_mark(self._renewal.definitions.values(), keys)
+        prefix_marks = await self.keys.watch_key_versions(names)
+        if await self._changed_reads(marks, ranges):
+            raise StaleRead
+        self._quiet.note_check(prefix_marks)
 
     async def check_stale_reads(self, step: StatementStep) -> None:
         """Raises StaleRead if a key that the step has read has changed."""
@@ -684,9 +704,12 @@ class Transaction:
         for step in self._steps[steps:] if self.isolation is Isolation.SERIALIZABLE else []:
             # The client has learnt that the key is unused.
             for key in step.taken.keys() & map(str.encode, step.inserted):
+                if key not in self._read:
+                    self._quiet.forget_marks()
                 both = (key, self._read.setdefault(key, step.taken[key])), (key, step.taken[key])
                 if self._renewal.latest_marks(both)[key] == NEVER_HOLDS:
                     self._read[key] = NEVER_HOLDS
+                    self._quiet.forget_marks()
         self._drop_steps(steps)
 
     def roll_back(self) -> None:
