@@ -456,7 +456,11 @@ class SqlSection(Struct, frozen=True):
     bind: Annotated[str, describe_setting("address", "Address to listen on. Empty: as for [clients].")] = ""
     port: Annotated[Port, describe_setting("port", "Port for PostgreSQL clients, usually 5432. 0: off.")] = 0
     connections_max: Annotated[
-        int, Meta(ge=1, le=10_000), describe_setting("connections", "Limit on the node's PostgreSQL connections.")
+        int,
+        Meta(ge=1, le=10_000),
+        describe_setting(
+            "connections", "Limit on the node's PostgreSQL connections. A few more may be administrators."
+        ),
     ] = 100
     database_aliases: Annotated[
         list[str], describe_setting("names", "Further names of the main database, which is called nodedb or postgres.")

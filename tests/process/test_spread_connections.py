@@ -17,6 +17,7 @@ import redis
 from tests.process.node import Node, wait_for
 from tests.process.test_postgresql import BIKES, again, connected, rows
 from tools.support import live
+from workers.engines.sql.pgwire.server import RESERVED_CONNECTIONS
 
 pytestmark = pytest.mark.process
 
@@ -85,9 +86,14 @@ def test_each_new_client_goes_to_the_worker_with_the_fewest(node: Node) -> None:
 
 def test_the_limit_and_client_kill_cover_all_processes(node: Node, clients: list[psycopg.Connection]) -> None:
     clients += [connected(node) for _ in range(CONNECTIONS_MAX - WORKERS)]
-    with pytest.raises(psycopg.OperationalError, match="too many clients"):
-        psycopg.connect(clients[0].info.dsn)
     with node.client() as admin:
+        admin.execute_command("ACL SETUSER app on nopass +sql")
+        with pytest.raises(psycopg.OperationalError, match="too many clients"):
+            psycopg.connect(clients[0].info.dsn, user="app")
+        with pytest.raises(psycopg.OperationalError, match="too many clients"):
+            for _ in range(WORKERS * RESERVED_CONNECTIONS + 1):
+                clients.append(psycopg.connect(clients[0].info.dsn))
+        assert len(clients) >= CONNECTIONS_MAX + RESERVED_CONNECTIONS, "administrators have a reserve"
         assert admin.client_kill_filter(user="default") >= CONNECTIONS_MAX
     for client in clients:
         with pytest.raises(psycopg.OperationalError):

@@ -63,6 +63,7 @@ from workers.tasks import Tasks
 INPUT_BYTES_MAX = 1 << 20  # reading pauses above this much unparsed input
 UNREAD_BYTES = 1 << 20  # sending rows pauses above this much unsent output
 HANDSHAKE_S = 4.0
+RESERVED_CONNECTIONS = 3  # for administrators, in each process
 FULL = "53300", "too many clients are connected", "close some, or raise [sql] connections_max"
 ENDING = SqlError("57P01", "the node is shutting down: reconnect in a moment")
 KILLED = SqlError("57P01", "terminating connection due to administrator command")
@@ -97,6 +98,7 @@ class Server:
         counts: ConnectionCounts,
         numbers: SessionNumbers,
         forward_cancel: Callable[[SignalSession], Awaitable[None]],
+        is_administrator: Callable[[str], Awaitable[bool]] | None = None,
     ) -> None:
         """`enter` authenticates (user, database, password, connection). It returns None if a password is needed, or
         raises SqlError. `tls` returns the current TLS context. `forward_cancel` takes a cancel request to the server of
@@ -110,6 +112,7 @@ class Server:
         self._counts = counts
         self._numbers = numbers
         self._forward_cancel = forward_cancel
+        self._is_administrator = is_administrator
         self._balancer: Balancer | None = None
         self._tasks = Tasks()
 
@@ -119,7 +122,7 @@ class Server:
 
     def _admit(self, accepted: socket.socket) -> None:
         pid = self._numbers.next_pid(self.clients, self.sessions)
-        if pid is None or self._counts.total() >= 2 * self._connections_max:
+        if pid is None or self._counts.total() >= 2 * (self._connections_max + RESERVED_CONNECTIONS):
             accepted.close()
             return
         self.clients[pid] = Client(self, pid)
@@ -133,9 +136,14 @@ class Server:
             accepted.close()
             self.unregister_client(client.pid)
 
-    @property
-    def is_over_connection_limit(self) -> bool:
-        return self._counts.total() > self._connections_max
+    async def check_connection_limit(self, client: Client, user: str) -> None:
+        """Raises SqlError. Beyond the limit, a few administrators are let in, who can then end other sessions."""
+        if self._counts.total() <= self._connections_max:
+            return
+        may_use_reserve = self._is_administrator is not None and await self._is_administrator(user)
+        if not may_use_reserve or sum(one.uses_reserve for one in self.clients.values()) >= RESERVED_CONNECTIONS:
+            raise SqlError(*FULL)
+        client.uses_reserve = True
 
     def unregister_client(self, pid: int) -> None:
         self.clients.pop(pid, None)
@@ -214,6 +222,7 @@ class Client(asyncio.Protocol):
         self._request: Request | None = None  # what the task is doing
         self._farewell: SqlError | None = None  # set when the session has to end
         self.is_overdue = False  # its transaction may not go on
+        self.uses_reserve = False  # it was let in beyond the limit
         self._discards_input = False
         self._is_still_sending = False  # input was discarded since the last look
         self.certificate: x509.Certificate | None = None
@@ -459,25 +468,26 @@ class Client(asyncio.Protocol):
                 await self._start_tls()
             case Cancel(key):
                 await self._server.route_cancel(key)
-            case Login(user, database, password):
-                if (
-                    self._server.is_over_connection_limit
-                ):  # a client understands this error only after its startup message
-                    raise SqlError(*FULL)
-                self._user = user
-                self._register_session()
-                self._dispatcher = await self._server.enter(user, database, password, self._connection)
-                if self._dispatcher is None:
-                    return None
-                self._limit.reschedule(None)
-                self._user = self._dispatcher.user
-                self._dispatcher.session.locks.on_loss = lambda: self.terminate(LOCK_LOST)
-                listener = self._protocol.listener = self._dispatcher.session.listener
-                listener.on_arrival, listener.on_loss = self._send_notifications, self.end_after_transaction
-                return self._dispatcher.user
+            case Login():
+                return await self._log_in(question)
             case _:
                 return await self._call_session(question)
         return None
+
+    async def _log_in(self, login: Login) -> str | None:
+        self._user = login.user
+        self._register_session()
+        if (
+            dispatcher := await self._server.enter(login.user, login.database, login.password, self._connection)
+        ) is None:
+            return None
+        await self._server.check_connection_limit(self, dispatcher.user)
+        self._dispatcher, self._user = dispatcher, dispatcher.user
+        self._limit.reschedule(None)
+        dispatcher.session.locks.on_loss = lambda: self.terminate(LOCK_LOST)
+        listener = self._protocol.listener = dispatcher.session.listener
+        listener.on_arrival, listener.on_loss = self._send_notifications, self.end_after_transaction
+        return dispatcher.user
 
     def _register_session(self) -> None:
         if self.pid not in self._server.sessions:

@@ -26,7 +26,7 @@ from workers.engines.sql.schema.table import Command
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import SessionBackend
 from workers.engines.sql.txn.marks import KeyClient
-from workers.engines.sql.wire import Authenticate, AuthResult, PortConfig, SignalOutcome, SignalSession
+from workers.engines.sql.wire import Authenticate, AuthResult, MayRun, PortConfig, SignalOutcome, SignalSession
 from workers.sidecar.link import Link, Refused
 
 
@@ -55,6 +55,10 @@ class PortBackend:
         session = Session(self._node, result.user.encode(), result.database)
         session.pid = connection.pid
         return Dispatcher(result.user, database, session, self._catalogs, facts)
+
+    async def is_administrator(self, user: str) -> bool:
+        """Whether the user may end the sessions of others."""
+        return not await self._node.may_run(MayRun(user.encode(), [(b"client", b"kill", b"id", b"1")]))
 
     async def forward_cancel(self, request: SignalSession) -> None:
         with suppress(Refused):  # the protocol has no reply to a cancel request
@@ -91,6 +95,7 @@ async def serve_port(node: SessionBackend, link: Link, door: PortConfig) -> Asyn
         counts,
         numbers,
         backend.forward_cancel,
+        backend.is_administrator,
     )
     listening = open_listening_socket(door.host, door.port)
     enable_tcp_keepalive(listening, door.clients.keepalive_s)
