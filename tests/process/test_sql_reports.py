@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from tests.process.node import PATIENT, REPLY_S, Node, wait_for
-from tests.process.test_postgresql import connected
+from tests.process.test_postgresql import again, connected
 
 pytestmark = pytest.mark.process
 
@@ -162,3 +162,17 @@ def test_a_snapshot_survives_a_new_label_but_no_renamed_one(reader, writer):
     writer.execute("ALTER TYPE state RENAME VALUE 'new' TO 'open'")
     with pytest.raises(psycopg.errors.SerializationFailure):
         reader.execute("SELECT count(*) FROM later WHERE state = 'open'")
+
+
+def test_a_report_can_have_more_time_than_redis_commands(tmp_path):
+    reports = "SELECT pg_sleep(2)", "SELECT count(*), max(pg_sleep(seconds)::text) FROM naps"
+    with Node(tmp_path, {"clients.deadline_ms": 1000}, workers=2) as node:
+        node.settings["sql.port"] = node.port + 9
+        with connected(node.start()) as client:
+            client.execute("SET statement_timeout = '2min'")
+            again(lambda: client.execute("CREATE TABLE IF NOT EXISTS naps (seconds int PRIMARY KEY)"))
+            again(lambda: client.execute("INSERT INTO naps VALUES (2) ON CONFLICT DO NOTHING"))
+            assert again(lambda: [client.execute(report).rowcount for report in reports]) == [1, 1]
+            client.execute("RESET statement_timeout")
+            with pytest.raises(psycopg.errors.QueryCanceled, match="SET statement_timeout"):
+                client.execute(reports[0])

@@ -227,7 +227,7 @@ class Dispatcher:
         self._view = view = self._catalogs.view_for_user(tables, self.user, self.database, self._settings)
         if not timeout_ms and not view.catalog.is_built:  # the node's deadline limits only the query's own work
             await asyncio.to_thread(view.catalog.build)
-        timeout_ms = min(timeout_ms or self.session.timeout_max_ms, self.session.timeout_max_ms)
+        timeout_ms = min(timeout_ms or self.session.timeout_max_ms, STREAM_LIFE_MS)
         expired = asyncio.Event()
 
         def expire() -> None:

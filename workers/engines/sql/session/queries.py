@@ -59,10 +59,11 @@ from workers.engines.sql.wire import Dialect, Visible
 from workers.engines.sql.write.writes import QueryScope, Select
 from workers.sidecar.manager import MOVED_S
 
-TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
+TIMED_OUT = "57014", "canceling statement due to statement timeout", "SET statement_timeout allows up to an hour"
 ADD_CASTS = "its meaning may differ from PostgreSQL's: cast its operands"
 AFTER_FROM = ("WHERE", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR")
 THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql")
+REPORT_THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql-report")  # queries with more time must not hold up the others
 STREAM_THREADS = ThreadPoolExecutor(4 * QUERIES_MAX, "sql-stream")  # these wait for their clients
 T = TypeVar("T")
 
@@ -436,7 +437,8 @@ class Queries:
     async def _run_query(self, query: Query, work: Callable[[], T]) -> T:
         self._state.check_cancelled()
         self._query, caller = query, SequenceCallBridge(self._state.sequences.call, self._state.timeout_s)
-        threads = THREADS if self._state.take is None else STREAM_THREADS
+        is_report = self._state.timeout_ms > self._state.timeout_max_ms
+        threads = STREAM_THREADS if self._state.take else REPORT_THREADS if is_report else THREADS
         try:
             return await asyncio.get_running_loop().run_in_executor(threads, caller.run, work)
         except asyncio.CancelledError:

@@ -25,7 +25,7 @@ from workers.engines.sql.plan.searches import Search
 from workers.engines.sql.plan.statements import StatementPlan
 from workers.engines.sql.read.owned_reads import CachingRowReader
 from workers.engines.sql.read.selections import PlanReader
-from workers.engines.sql.run.exchange import Take
+from workers.engines.sql.run.exchange import STREAM_LIFE_MS, Take
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.namespaces import PUBLIC, NameDirectory
@@ -108,7 +108,7 @@ class SessionBackend(WholeCatalog, Protocol):
     plans: PlanCache
     statement_counts: memoryview  # see statement_counts.py
     watchdog: Watchdog
-    timeout_ms: int  # the time limit of a statement; a client can only lower it
+    timeout_ms: int  # the time limit of a statement, unless the client sets one
 
     def pause_mode(self) -> int: ...
     async def list_names(self, asked: ListNames) -> NameDirectory: ...
@@ -155,7 +155,7 @@ class SessionState:
 
     @property
     def timeout_s(self) -> float:
-        return min(self.timeout_ms or self.timeout_max_ms, self.timeout_max_ms) / 1000
+        return min(self.timeout_ms or self.timeout_max_ms, STREAM_LIFE_MS) / 1000
 
     def check_cancelled(self) -> None:
         if self.cancelled:
