@@ -462,6 +462,9 @@ class SqlSection(Struct, frozen=True):
             "connections", "Limit on the node's PostgreSQL connections. A few more may be administrators."
         ),
     ] = 100
+    scram: Annotated[
+        bool, describe_setting("flag", "Log in by SCRAM-SHA-256. Each password must then be set again.")
+    ] = False
     database_aliases: Annotated[
         list[str], describe_setting("names", "Further names of the main database, which is called nodedb or postgres.")
     ] = []

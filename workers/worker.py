@@ -188,6 +188,7 @@ class Worker:
             self._on_users_loaded,
             self._abort_start,
             lambda mail: self.control.dispatch(mail),
+            boot.config.sql.scram,
         )
         self.documents = self._build_shared_document_sync() if boot.worker == 0 else None
         self.sessions = self._build_sessions()

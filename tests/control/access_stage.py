@@ -117,6 +117,8 @@ class Worker:
         self._callbacks.append(ended)
         self.send(messages.CHANGE, messages.ChangeUsers(self.version, puts, drops, wall_ms), len(self._callbacks))
 
+    uses_scram = False
+
     def find_user(self, name):
         return SimpleNamespace(user=self.users[name]) if name in self.users else None
 
@@ -125,7 +127,7 @@ class Worker:
         try:
             authenticate(self, False, SimpleNamespace(user=name.decode(), password=None, local=True)).send(None)
         except StopIteration as end:
-            return end.value
+            return end.value.user
         except SqlError:
             return ""
 

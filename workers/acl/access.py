@@ -25,9 +25,11 @@ from workers.acl.compile import compile_user
 from workers.acl.limiter import Bucket
 from workers.acl.logins import Logins, TooManyFailures
 from workers.acl.passwords import Argon2Hasher, HashQueueFull, PasswordVerifier, is_argon2
+from workers.acl.scram import salt_of_user
 from workers.acl.user import DEFAULT, User, decode, default_user, encode
 from workers.tasks import Tasks
 
+WRONGPASS = "WRONGPASS invalid username-password pair or user is disabled."
 TRIES_MAX = 8
 SECOND_US = 1_000_000
 NOTES_PER_SECOND = 100  # denials reported to control; any more are only counted
@@ -69,11 +71,13 @@ class AccessControl:
         serve: Callable[[], None],
         give_up: Callable[[StartError], None],
         elsewhere: Callable[[ControlMessage], None],
+        uses_scram: bool = False,
     ) -> None:
         """elsewhere: handles control's messages that are not about users; type 0 means that control has restarted."""
         self._engine, self._metrics, self._clients, self._loop = engine, metrics, clients, loop
         self._first, self._now_us, self._flush, self._serve, self._give_up = first, now_us, flush, serve, give_up
         self._elsewhere, self._cluster_id = elsewhere, cluster_id
+        self.uses_scram = uses_scram
         self._passwords = PasswordVerifier(loop)
         self._logins = Logins(self._passwords, clients.auth_failures_max, now_us)
         self._notes = Bucket(NOTES_PER_SECOND, SECOND_US, now_us())
@@ -157,7 +161,8 @@ class AccessControl:
         """Sends control what the configuration's files say, once per start of control."""
 
         def hasher_for(name: bytes) -> Argon2Hasher:
-            return Argon2Hasher(b"%s %s" % (self._cluster_id.encode(), name))
+            context = self._salt_context(name)
+            return Argon2Hasher(context, salt_of_user((), context) if self.uses_scram else b"")
 
         try:
             read = partial(initial.read_configured_users, self._clients, known_digest, hasher_for)
@@ -264,8 +269,16 @@ class AccessControl:
     def reset_authentication(self, conn: int, gen: int) -> None:
         self._engine.reset_authentication(conn, gen)
 
-    def hasher(self) -> Any:
-        return self._passwords.hasher()
+    def hasher(self, name: bytes) -> Argon2Hasher:
+        """For the user's new passwords."""
+        return Argon2Hasher(scram_salt=self.scram_salt(name) if self.uses_scram else b"")
+
+    def scram_salt(self, name: bytes) -> bytes:
+        known = self._known.get(name)
+        return salt_of_user(known.user.passwords if known else (), self._salt_context(name))
+
+    def _salt_context(self, name: bytes) -> bytes:
+        return b"%s %s" % (self._cluster_id.encode(), name)
 
     # ---- authentication ----
 
@@ -288,9 +301,7 @@ class AccessControl:
             try:
                 good = await self._logins.check(of.address, known.user if known else User(name), password, self._slow)
             except TooManyFailures as refusal:
-                self._metrics.auth_refusals += 1
-                what = "too many failed authentications from this address"
-                raise Denied(Kind.OVERLOAD.value.format(retry_ms=refusal.wait_ms, what=what)) from None
+                raise self._refuse_address(refusal) from None
             except HashQueueFull:
                 raise Denied(Kind.OVERLOAD.value.format(retry_ms=100, what="too many passwords wait")) from None
             if self._known.get(name) is known:  # otherwise the user has changed while the login waited
@@ -298,7 +309,26 @@ class AccessControl:
                     return known
                 break
         self._record_auth_failure(name, where, of)
-        raise Denied("WRONGPASS invalid username-password pair or user is disabled.")
+        raise Denied(WRONGPASS)
+
+    async def verify_scram_proof(self, name: bytes, transcript: bytes, proof: bytes, of: "ClientDescription") -> bytes:
+        """Returns the server's signature. Raises Denied with the error reply."""
+        known = self._known.get(name)
+        try:
+            signature = await self._logins.check_proof(
+                of.address, known.user if known else User(name), transcript, proof
+            )
+        except TooManyFailures as refusal:
+            raise self._refuse_address(refusal) from None
+        if signature and self._known.get(name) is known:  # otherwise the user has changed while the login waited
+            return signature
+        self._record_auth_failure(name, "SQL", of)
+        raise Denied(WRONGPASS)
+
+    def _refuse_address(self, refusal: TooManyFailures) -> Exception:
+        self._metrics.auth_refusals += 1
+        what = "too many failed authentications from this address"
+        return Denied(Kind.OVERLOAD.value.format(retry_ms=refusal.wait_ms, what=what))
 
     def _record_auth_failure(self, name: bytes, where: str, of: "ClientDescription") -> None:
         now_us = self._now_us()

@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 
 from workers.acl.limiter import FailureLimiter, client_network_prefix
 from workers.acl.passwords import PasswordVerifier
+from workers.acl.scram import sign_login
 from workers.acl.user import User
 
 WRONG_MAX = 4_096
@@ -53,3 +54,13 @@ class Logins:
                 if len(self._wrong) > WRONG_MAX:
                     self._wrong.popitem(last=False)
             return good
+
+    async def check_proof(self, address: str, user: User, transcript: bytes, proof: bytes) -> bytes:
+        """Returns the server's signature for a SCRAM login, or nothing. Raises TooManyFailures. A proof does not show
+        whether its password was tried before, so each wrong one counts."""
+        async with self._turns.setdefault(client_network_prefix(address), asyncio.Lock()):
+            if wait_ms := self._limiter.wait_ms(address, self._now_us()):
+                raise TooManyFailures(wait_ms)
+            if not (signature := sign_login(user.passwords if user.enabled else (), transcript, proof)):
+                self._limiter.record_failure(address, self._now_us())
+            return signature

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+from workers.acl.scram import Verifier
 from workers.acl.user import User
 
 T = TypeVar("T")
@@ -39,9 +40,11 @@ def is_argon2(stored: str) -> bool:
 
 class Argon2Hasher:
     """Implements rules.Hasher with argon2id. It is slow, so it runs in the password thread. Each hash has a random
-    salt, unless `salt_context` is given: then one password always has the same hash."""
+    salt, unless `salt_context` is given: then one password always has the same hash. So it has with `scram_salt`,
+    which puts a verifier into the hash (scram.py)."""
 
-    def __init__(self, salt_context: bytes = b"") -> None:
+    def __init__(self, salt_context: bytes = b"", scram_salt: bytes = b"") -> None:
+        self._scram_salt = scram_salt
         self._salt = hashlib.blake2b(salt_context, digest_size=SALT_BYTES).digest() if salt_context else b""
 
     def hash(self, password: bytes) -> str:
@@ -49,6 +52,8 @@ class Argon2Hasher:
         from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
         salt = self._salt or os.urandom(SALT_BYTES)
+        if self._scram_salt:
+            salt = Verifier.of_password(password, self._scram_salt).encode()
         kdf = Argon2id(salt=salt, length=HASH_BYTES, iterations=PASSES, lanes=LANES, memory_cost=MEMORY_KIB)
         return kdf.derive_phc_encoded(password)
 

@@ -29,7 +29,7 @@ FIRST_OF_SUBCOMMAND = "Allowing first-arg of a subcommand is not supported"
 
 SHA256 = re.compile(r"[0-9a-f]{64}")
 ARGON2 = re.compile(
-    r"\$argon2id\$v=19\$m=([1-9]\d{0,6}),t=([1-9]\d?),p=([1-9]\d?)\$[A-Za-z0-9+/]{11,64}\$[A-Za-z0-9+/]{22,128}"
+    r"\$argon2id\$v=19\$m=([1-9]\d{0,6}),t=([1-9]\d?),p=([1-9]\d?)\$[A-Za-z0-9+/]{11,128}\$[A-Za-z0-9+/]{22,128}"
 )
 ARGON2_MEMORY_KIB_MAX = 1 << 18
 SPACES = re.compile(rb"[\x00\s]")

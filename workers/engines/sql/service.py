@@ -178,7 +178,7 @@ class SqlService:
         self.note_activity: Callable[[PortActivity], None]
         self.note_denial: Callable[[Denied], None]
         # Authenticates a client of the PostgreSQL protocol; raises SqlError.
-        self.enter: Callable[[Authenticate], Awaitable[str]]
+        self.enter: Callable[[Authenticate], Awaitable[AuthResult]]
 
     def adopt(self, catalog: TableCatalog) -> None:
         """Applies a new version of the cluster's table definitions."""
@@ -432,8 +432,8 @@ class SqlService:
     async def _authenticate(self, client: Authenticate) -> AuthResult:
         try:
             self.gate.admit_login()
-            user = await self.enter(client)
-            return AuthResult(user, database=await self._find_database(client) if user else "")
+            result = await self.enter(client)
+            return msgspec.structs.replace(result, database=await self._find_database(client) if result.user else "")
         except SqlError as error:
             return AuthResult("", [error.code, error.message, error.hint])
 

@@ -388,11 +388,16 @@ class PortOpened(Struct, frozen=True, tag="listening"):
     """Report that the process listens on the PostgreSQL port. Reply: null."""
 
 
+class ScramProof(Struct, frozen=True, array_like=True):
+    transcript: bytes  # the messages that it signs
+    proof: bytes
+
+
 class Authenticate(Struct, frozen=True, tag="enter"):
     """Authenticate a client. Reply: AuthResult."""
 
     user: str
-    password: str | None
+    password: str | ScramProof | None
     address: str
     local: bool
     database: str = ""
@@ -404,6 +409,7 @@ class AuthResult(Struct, frozen=True, array_like=True):
     user: str
     refused: list[str] = []
     database: str = ""  # empty for the main one
+    scram: bytes = b""  # without a user, the salt for a login by SCRAM; after its proof, the server's signature
 
 
 class Series(Struct, frozen=True, tag="series"):

@@ -153,7 +153,7 @@ async def setuser(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
     def make() -> tuple[list[User], list[bytes]]:
         known = access.find_user(name)
-        user = rules.apply_rules(known.user if known else User(name), words, access.hasher())
+        user = rules.apply_rules(known.user if known else User(name), words, access.hasher(name))
         return ([] if known and known.user == user else [user]), []
 
     def checked() -> tuple[list[User], list[bytes]]:

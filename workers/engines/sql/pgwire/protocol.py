@@ -1,7 +1,7 @@
 """The protocol state machine of one PostgreSQL connection: bytes go in, and bytes and requests come out. Pure.
 
 Invariant: messages get their replies in order, and after an error everything up to the next Sync is skipped. A password
-is requested only on a connection that cannot be eavesdropped on.
+in clear is requested only on a connection that cannot be eavesdropped on.
 """
 
 from __future__ import annotations
@@ -59,6 +59,7 @@ from workers.engines.sql.pgwire.requests import (
     StopListening,
     Unlock,
 )
+from workers.engines.sql.pgwire.scram import ScramExchange
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.pgwire.signals import IN_CURSOR, SignalQuery
 from workers.engines.sql.pgwire.statements import (
@@ -244,20 +245,29 @@ class Protocol:
             raise SqlError("28000", "this node requires TLS", "connect with sslmode=require")
         user, database = given["user"], given.get("database") or given["user"]
         name = yield Login(user, database, None)
-        if name is None:
+        if isinstance(exchange := name, ScramExchange):
+            initial_response = yield from self._ask_for_secret(exchange.offer())
+            exchange.take_proof((yield from self._ask_for_secret(exchange.challenge(initial_response))))
+            name = yield Login(user, database, exchange)
+            self.written.append(exchange.confirmation())
+        elif name is None:
             if not (self._tls or self._peer.local):
                 hint = "connect with sslmode=require; the node offers TLS if [clients] tls is enabled"
                 raise SqlError("28000", "passwords are accepted only over TLS or from this machine", hint)
-            self.written.append(wire.PASSWORD)
-            kind, password = yield from self._read_message(wire.START_BYTES_MAX)
-            if kind != b"p":
-                raise SqlError("08P01", "a password was expected")
+            password = yield from self._ask_for_secret(wire.PASSWORD)
             name = yield Login(user, database, wire.MessageReader(password).read_string())
         self.settings = SessionSettings(name, given)
         self.written.append(wire.AUTHENTICATED)
         self._report_settings()
         self.written += [wire.message(b"K", self._key), wire.ready_for_query("I")]
         return True
+
+    def _ask_for_secret(self, request: bytes) -> Talk[bytes]:
+        self.written.append(request)
+        kind, body = yield from self._read_message(wire.START_BYTES_MAX)
+        if kind != b"p":
+            raise SqlError("08P01", "a password was expected")
+        return body
 
     # ---- messages ----
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 import pyarrow as pa
 
+from workers.engines.sql.pgwire.scram import ScramExchange
 from workers.engines.sql.session.state import CheckResult, CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 
@@ -37,11 +38,12 @@ class Cancel:
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """Authenticate the client. Reply: its user name, or None if a password is needed. Raises SqlError."""
+    """Authenticate the client. Reply: its user name, or None if a password is needed, or the exchange by which it must
+    prove one. Raises SqlError."""
 
     user: str
     database: str
-    password: str | None
+    password: str | ScramExchange | None
 
 
 @dataclass(slots=True)  # a frozen one takes several times as long to make

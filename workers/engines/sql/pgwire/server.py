@@ -54,6 +54,7 @@ from workers.engines.sql.pgwire.requests import (
     StopListening,
     Unlock,
 )
+from workers.engines.sql.pgwire.scram import ScramExchange
 from workers.engines.sql.pgwire.wire import error
 from workers.engines.sql.schema.sequences import LastValues
 from workers.engines.sql.txn.marks import UNKNOWN
@@ -78,7 +79,7 @@ QUERY_BYTES_MAX = 1023
 DELIVERY_LOOK_S = 0.01
 REVOCATIONS_S = 0.5  # the interval between checks for revoked certificates
 
-Enter = Callable[[str, str, "str | None", Connection], Awaitable["Dispatcher | None"]]
+Enter = Callable[[str, str, str | ScramExchange | None, Connection], Awaitable[Dispatcher | ScramExchange | None]]
 
 
 class ClientGone(Exception):
@@ -100,7 +101,7 @@ class Server:
         forward_cancel: Callable[[SignalSession], Awaitable[None]],
         is_administrator: Callable[[str], Awaitable[bool]] | None = None,
     ) -> None:
-        """`enter` authenticates (user, database, password, connection). It returns None if a password is needed, or
+        """`enter` authenticates (user, database, password, connection). Without a session it replies as for Login, or
         raises SqlError. `tls` returns the current TLS context. `forward_cancel` takes a cancel request to the server of
         its session."""
         self.enter, self.login_s, self.tls, self.only_tls = enter, login_s, tls, only_tls
@@ -474,13 +475,12 @@ class Client(asyncio.Protocol):
                 return await self._call_session(question)
         return None
 
-    async def _log_in(self, login: Login) -> str | None:
+    async def _log_in(self, login: Login) -> str | ScramExchange | None:
         self._user = login.user
         self._register_session()
-        if (
-            dispatcher := await self._server.enter(login.user, login.database, login.password, self._connection)
-        ) is None:
-            return None
+        dispatcher = await self._server.enter(login.user, login.database, login.password, self._connection)
+        if not isinstance(dispatcher, Dispatcher):
+            return dispatcher
         await self._server.check_connection_limit(self, dispatcher.user)
         self._dispatcher, self._user = dispatcher, dispatcher.user
         self._limit.reschedule(None)

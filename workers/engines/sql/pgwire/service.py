@@ -20,6 +20,7 @@ from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.live_facts import Connection, FactSource
 from workers.engines.sql.pgwire.pids import SessionNumbers
+from workers.engines.sql.pgwire.scram import ScramExchange
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
 from workers.engines.sql.schema.table import Command
@@ -28,6 +29,8 @@ from workers.engines.sql.session.state import SessionBackend
 from workers.engines.sql.txn.marks import KeyClient
 from workers.engines.sql.wire import Authenticate, AuthResult, MayRun, PortConfig, SignalOutcome, SignalSession
 from workers.sidecar.link import Link, Refused
+
+NONCE_BYTES = 18
 
 
 class PortBackend:
@@ -39,8 +42,11 @@ class PortBackend:
         self._numbers = numbers
         self._catalogs = CatalogCache()
 
-    async def log_in(self, user: str, database: str, password: str | None, connection: Connection) -> Dispatcher | None:
-        request = Authenticate(user, password, connection.client_host, connection.is_local, database)
+    async def log_in(
+        self, user: str, database: str, password: str | ScramExchange | None, connection: Connection
+    ) -> Dispatcher | ScramExchange | None:
+        given = password.proof if isinstance(password, ScramExchange) else password
+        request = Authenticate(user, given, connection.client_host, connection.is_local, database)
         try:
             result: AuthResult = await self._link.call(request, AuthResult)
         except Refused as error:
@@ -48,7 +54,9 @@ class PortBackend:
         if result.refused:
             raise SqlError(*result.refused)
         if not result.user:
-            return None
+            return ScramExchange(result.scram, secrets.token_bytes(NONCE_BYTES)) if result.scram else None
+        if isinstance(password, ScramExchange):
+            password.signature = result.scram
         facts = FactSource(
             result.user, connection, self._numbers, self._call_worker, self._read_keys, database, result.database
         )
