@@ -89,7 +89,8 @@ def test_logins_follow_the_users_passwords(node, admin):
     with redis.Redis(port=node.port, username="ann", password="new") as ann:
         assert ann.ping()
     _, stored = admin.acl_getuser("ann")["passwords"]
-    admin.execute_command("ACL SETUSER bob on +sql", f"#{stored}", ">more")
+    admin.execute_command("ACL SETUSER bob on +sql", f"#{stored}")
+    admin.execute_command("ACL SETUSER bob >more")
     assert log_in(node, "bob", "new") and log_in(node, "bob", "more")
     admin.execute_command("ACL SETUSER ann <old", f"!{stored}", "#" + hashlib.sha256(b"plain").hexdigest())
     admin.execute_command("ACL SETUSER bob off")

@@ -10,7 +10,7 @@ import pytest
 
 from nodedb_node.acl.messages import HttpLoginRequest, encode
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.wire import Authenticate
+from workers.engines.sql.wire import Authenticate, AuthResult
 from workers.frontend.http_clients import HttpClients
 
 
@@ -24,11 +24,11 @@ def test_one_that_gave_up_before_the_worker_served_harms_nobody(refused: bool) -
         assert not os.get_inheritable(fd)
         return 1, 1
 
-    async def enter(client: Authenticate) -> str:
+    async def enter(client: Authenticate) -> AuthResult:
         seen.set()
         if refused:
             raise SqlError("28P01", "password authentication failed")
-        return client.user
+        return AuthResult(client.user)
 
     async def meet() -> None:
         loop = asyncio.get_running_loop()

@@ -21,7 +21,7 @@ from nodedb_node.host.boot import BootParams
 from nodedb_node.native.engine import Engine
 from workers.acl.access import AccessControl
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.wire import Authenticate
+from workers.engines.sql.wire import Authenticate, AuthResult
 from workers.tasks import Tasks
 
 VISIT_BYTES_MAX = 64 << 10
@@ -36,7 +36,7 @@ class HttpClients:
         boot: BootParams,
         engine: Engine,
         access: AccessControl,
-        enter: Callable[[Authenticate], Awaitable[str]],
+        enter: Callable[[Authenticate], Awaitable[AuthResult]],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         self._door = socket.socket(fileno=os.dup(boot.door_fds[1]))
@@ -63,7 +63,7 @@ class HttpClients:
     async def _log_in(self, visit: HttpLoginRequest, visitor: socket.socket) -> None:
         with visitor, suppress(ConnectionError):  # the client may have disconnected while this worker was starting
             try:
-                name = await self._enter(Authenticate(visit.user, visit.password, visit.address, visit.local))
+                name = (await self._enter(Authenticate(visit.user, visit.password, visit.address, visit.local))).user
                 if not name:
                     raise SqlError("28000", "a password is needed")
                 visitor.setblocking(False)
