@@ -130,7 +130,7 @@ def test_psql_and_the_information_schema_show_constraints(two_workers: int) -> N
 
 @pytest.mark.parametrize(
     "statement",
-    ["CREATE OR REPLACE VIEW v AS SELECT 1", "CALL p()", "CREATE TRIGGER t AFTER INSERT ON u"],
+    ["CALL p()", "CREATE TRIGGER t AFTER INSERT ON u"],
 )
 def test_missing_features_are_named(two_workers: int, statement: str) -> None:
     with connected(two_workers) as sql, pytest.raises(psycopg.NotSupportedError, match=r"^[a-z]+s are not supported"):

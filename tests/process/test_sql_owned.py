@@ -578,7 +578,6 @@ def test_definitions_take_expressions_in_duckdbs_syntax(client):
 
 def test_missing_features_are_refused_by_name(client):
     for text, name in {
-        "CREATE VIEW v AS SELECT 1": "views",
         "CREATE TRIGGER g AFTER INSERT ON t EXECUTE FUNCTION f()": "triggers",
         "DO 'BEGIN NULL; END'": "procedures",
         "CREATE DOMAIN d AS int": "CREATE DOMAIN",

@@ -21,10 +21,11 @@ from typing import Any
 import psycopg
 
 from nodedb_node.errors import NOT_APPLIED
-from tools.drilling import owned_tables, sql_jobs
+from tools.drilling import owned_tables, sql_jobs, tenants
 from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX
 from tools.drilling.queries import FIRST_S_MAX, send_with_retries
 from tools.drilling.threads import ClientThreads
+from tools.support.node import wait_for
 from tools.support.wire import Connection, ErrorReply
 
 ACCOUNTS = [f"ledger:{n}" for n in range(12)]
@@ -99,6 +100,14 @@ class NodeConnections:
 
     def check_jobs(self, jobs: sql_jobs.JobClient) -> None:
         self.on_owned_tables(partial(jobs.check_queue, call=self.run_pipeline))
+
+    def in_second_database(self, step: Callable[[psycopg.Cursor[Any]], list[str]]) -> None:
+        main = self.tables
+        try:
+            with psycopg.connect(main.info.dsn, dbname=tenants.DATABASE, autocommit=True) as self.tables:
+                self.on_owned_tables(step)
+        finally:
+            self.tables = main
 
     def write(self, text: str) -> int:
         """Runs a write on either port at random, and returns the number of changed rows."""
@@ -248,9 +257,10 @@ class SqlClient:
 class SqlWriters(ClientThreads):
     """The clients that write by SQL."""
 
-    def __init__(self, ports: Sequence[tuple[int, int]], count: int, seed: int, commits_jobs: bool = True) -> None:
-        """`ports` has the Redis port and the PostgreSQL port of each node. The last release cannot commit jobs."""
-        self._commits_jobs = commits_jobs
+    def __init__(self, ports: Sequence[tuple[int, int]], count: int, seed: int, is_upgraded: bool = True) -> None:
+        """`ports` has the Redis port and the PostgreSQL port of each node. The last release has neither jobs nor a
+        second database."""
+        self._is_upgraded = is_upgraded
         self.done = Counter[str]()
         self._ports, self._seed = ports, seed
         super().__init__(partial(self._run_client, number) for number in range(count))
@@ -262,7 +272,16 @@ class SqlWriters(ClientThreads):
             send_with_retries(self._ports[0][0], [("SQL", f"CREATE TABLE IF NOT EXISTS {table}") for table in TABLES])
             for statement in (*owned_tables.SETUP, sql_jobs.SETUP):
                 send_with_retries(self._ports[0][0], [("SQL", statement)])
+            if self._is_upgraded:
+                wait_for(self._set_up_tenants, "the second database", FIRST_S_MAX)
             super().start()
+
+    def _set_up_tenants(self) -> bool:
+        try:
+            tenants.set_up("127.0.0.1", self._ports[0][1])
+        except psycopg.OperationalError:  # this includes the errors that ask for a retry
+            return False
+        return True
 
     def check_all(self) -> None:
         """After the drill, compares the owned tables with their constraints and indexes."""
@@ -271,6 +290,8 @@ class SqlWriters(ClientThreads):
             try:
                 with closing(NodeConnections(*self._ports[0], random.Random())) as ports:
                     ports.on_owned_tables(partial(owned_tables.find_violations, checks_indexes=True))
+                    if self._is_upgraded:
+                        ports.in_second_database(tenants.find_violations)
                 return
             except (OSError, psycopg.OperationalError, Refused, Unknown, InvariantViolation) as error:
                 if isinstance(error, InvariantViolation) or time.monotonic() > deadline:
@@ -287,10 +308,11 @@ class SqlWriters(ClientThreads):
             partial(NodeConnections.on_owned_tables, step=one)
             for one in owned_tables.OwnedTableClient(number, rng, self.done).steps
         ]
-        if self._commits_jobs:
+        if self._is_upgraded:
             jobs = sql_jobs.JobClient(number, rng, self.done)
             owned += [partial(NodeConnections.on_owned_tables, step=jobs.enqueue)] * 3
             owned.append(partial(NodeConnections.check_jobs, jobs=jobs))
+            owned += [partial(NodeConnections.in_second_database, step=tenants.TenantClient(rng, self.done).step)] * 2
         while not self._stopping.wait(RECONNECT_S):
             try:
                 with closing(NodeConnections(*rng.choice(self._ports), rng)) as ports:

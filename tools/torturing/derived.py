@@ -44,7 +44,7 @@ def drop_indexes_and_tables(client: Client) -> None:
     for name in texts(client.call(b"FT._LIST")):
         _call_expecting_success(client, (b"FT.DROPINDEX", name))
     _call_expecting_success(
-        client, (b"SQL", b"DROP TABLE IF EXISTS " + b", ".join([*TABLES, owned_table.NAME.encode()]))
+        client, (b"SQL", b"DROP TABLE IF EXISTS " + b", ".join([*TABLES, owned_table.NAME.encode()]) + b" CASCADE")
     )
 
 

@@ -8,6 +8,7 @@ from tools.torturing.client import Client
 from tools.torturing.events import Finding
 
 NAME = "owned"
+VIEW = "reports.raised"
 PREFIXES = (f"sql:table:{NAME}:".encode(), f"sql:index:{NAME}:".encode())
 CODES, LEVELS, CHANGES = 12, 3, 6
 QUEUE = "owned~jobs"  # is emptied at once, since no witness has it
@@ -60,6 +61,8 @@ class SqlTableChecker:
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_level ON {NAME} (level)")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_both ON {NAME} (level DESC, code) WITH (buckets = 3)")
             _rows(writer, f"CREATE UNIQUE INDEX IF NOT EXISTS partial ON {NAME} (id) WHERE level = 1")
+            _rows(writer, "CREATE SCHEMA IF NOT EXISTS reports")
+            _rows(writer, f"CREATE OR REPLACE VIEW {VIEW} AS SELECT {COLUMNS} FROM {NAME} WHERE level > 0")
         self._compare_with_model(reader)
         for _ in range(CHANGES):
             self._rng.choice((self._insert, self._upsert, self._upsert, self._update, self._delete))(writer)
@@ -79,6 +82,8 @@ class SqlTableChecker:
         for condition, some in expected.items():
             statement = f"SELECT {COLUMNS} FROM {NAME} WHERE {condition}"
             _expect_rows(statement, _rows(client, statement), some)
+        statement = f"SELECT * FROM {VIEW} WHERE code >= {code}"
+        _expect_rows(statement, _rows(client, statement), [row for row in rows if row[2] > 0 and row[0] >= code])
         _rows(client, f"CHECK TABLE {NAME}")
 
     def _insert(self, client: Client) -> None:

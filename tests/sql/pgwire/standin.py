@@ -68,7 +68,7 @@ class Session:
     async def describe(self, text):
         return self.run(f"SELECT * FROM ({text}) LIMIT 0", ()).table.schema
 
-    async def resolve_text(self, text):
+    async def resolve_text(self, text, expands_views=True):
         return text
 
     async def resolve_table_name(self, text):

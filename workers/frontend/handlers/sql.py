@@ -30,7 +30,7 @@ from workers.engines.sql.parse.scanner import (
     scan,
 )
 from workers.engines.sql.schema import claims
-from workers.engines.sql.schema.names import name_taken_error
+from workers.engines.sql.schema.names import check_view_uses, name_taken_error
 from workers.engines.sql.schema.namespaces import check_namespaces
 from workers.engines.sql.schema.table import ENUM, ROWS_PREFIX, SCHEMA, Table, catalog_name
 from workers.engines.sql.service import SqlService
@@ -204,14 +204,14 @@ class AuthorizedCatalog:
     async def _declare_table(self, asked: Declare) -> None:
         if why := missing_package_error(always=SQL):
             raise SqlError("58000", why.removeprefix("ERR "))
-        user, wanted = asked.user, parse(asked.text)
+        wanted = parse(asked.text)
         if isinstance(wanted, Create):
             await self._apply_catalog_change(
-                asked.block, [wanted.table.name], lambda schemas: self._catalog_after_create(user, schemas, wanted)
+                asked.block, [wanted.table.name], lambda schemas: self._catalog_after_create(asked, schemas, wanted)
             )
         else:
             await self._apply_catalog_change(
-                asked.block, wanted.names, lambda schemas: self._catalog_after_drop(user, schemas, wanted)
+                asked.block, wanted.names, lambda schemas: self._catalog_after_drop(asked, schemas, wanted)
             )
 
     async def _redefine_tables(self, asked: Redefine) -> None:
@@ -223,6 +223,7 @@ class AuthorizedCatalog:
                 self._require_all_rights(asked.user, table)
         names = [table.catalog_name for table in (*asked.tables, *asked.removed)]
         names += [table.namespace_prefix for table in asked.tables if table.version == 1]
+        names += [catalog_name(table.database, name) for table in asked.tables for name in table.uses]
         if asked.is_trial:
             claims.check_unclaimed(asked.block, names, self._service.claims)
         else:
@@ -239,8 +240,8 @@ class AuthorizedCatalog:
                 raise SqlError("55006", f'another statement has changed "{table.name}" meanwhile', "try again")
             schemas = schemas.with_table_version(table)
         for table in asked.tables:
-            if table.version == 1 or table.is_dropped:
-                _check_namespaces(table, schemas, asked.block)
+            if table.version == 1 or table.is_dropped or table.uses:
+                _check_references(table, schemas, asked.block)
         return schemas.without_tables([table.catalog_name for table in asked.removed if table in schemas.tables])
 
     def _check_table_limit(self, schemas: EngineCatalog) -> None:
@@ -273,20 +274,21 @@ class AuthorizedCatalog:
                 hint = f"changing its definition needs {command.upper()} on all keys {table.prefix}*"
                 raise SqlError("42501", message, hint, table.name, *ALL_WRITES)
 
-    def _catalog_after_create(self, user: bytes, schemas: EngineCatalog, wanted: Create) -> EngineCatalog:
-        table = wanted.table
+    def _catalog_after_create(self, asked: Declare, schemas: EngineCatalog, wanted: Create) -> EngineCatalog:
+        user, table = asked.user, wanted.table
         self._require_read_write_access(user, table)
         if taken := claims.tables_by_name(schemas.tables).get(table.name.lower()):
             if wanted.unless_there and taken.name == table.name:
                 return schemas
             raise name_taken_error("42P07", "relation", table.name, taken.name)
         self._check_table_limit(schemas)
-        _check_namespaces(table, schemas, 0)
+        _check_references(table, schemas, asked.block)
         if table.is_kept_in_memory and not self._service.sidecar.has_valid_paths(table):
             raise SqlError("22023", "a column's PATH is not a valid JSONPath")
         return schemas.with_table(table)
 
-    def _catalog_after_drop(self, user: bytes, schemas: EngineCatalog, wanted: Drop) -> EngineCatalog:
+    def _catalog_after_drop(self, asked: Declare, schemas: EngineCatalog, wanted: Drop) -> EngineCatalog:
+        user = asked.user
         for name in wanted.names:
             table = schemas.table(name)
             if table is not None and table.is_owned:  # created after the SQL process checked the catalog
@@ -294,15 +296,18 @@ class AuthorizedCatalog:
             if table is not None:
                 self._require_read_write_access(user, table)
                 self._require_all_rights(user, table)
+                _check_references(structs.replace(table, is_dropped=True), schemas, asked.block)
             elif not wanted.if_there:
                 raise SqlError("42P01", f'table "{name}" does not exist')
         return schemas.without_tables(wanted.names)
 
 
-def _check_namespaces(changed: Table, schemas: EngineCatalog, block: int) -> None:
+def _check_references(changed: Table, schemas: EngineCatalog, block: int) -> None:
+    """Statements that run at once have each seen the catalog without the other's change."""
     restorable = [claim.committed for claim in schemas.claims.values() if claim.committed and claim.block != block]
     others = [table for table in (*schemas.tables, *restorable) if table.catalog_name != changed.catalog_name]
     check_namespaces(changed, others)
+    check_view_uses(changed, others)
 
 
 def _changes_existing_definition(old: Table | None, new: Table) -> bool:

@@ -17,7 +17,22 @@ from msgspec import structs
 from nodedb_node.membership import levels
 from workers.engines.sql.ddl.computed import check_computed_parts, check_unused_by_expressions, generated_from
 from workers.engines.sql.ddl.constant_times import with_offsets
+from workers.engines.sql.ddl.table_parts import (
+    UNINDEXED_TYPES,
+    check_column_name_unused,
+    check_columns_exist,
+    check_expression_length,
+    check_indexable,
+    check_tuned_parts,
+    find_column,
+    find_index,
+    find_recorded_index,
+    require_column,
+    type_family,
+    used_columns,
+)
 from workers.engines.sql.ddl.type_changes import changed_enum_labels, check_enum_labels, conversion_expression
+from workers.engines.sql.ddl.view_queries import check_replacement, dependent_views, refuse_change
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.ddl import COLUMNS_MAX
 from workers.engines.sql.parse.owned_ddl import (
@@ -29,6 +44,7 @@ from workers.engines.sql.parse.owned_ddl import (
     ChangeColumn,
     ChangeLabels,
     ChangeOwner,
+    ChangeQuery,
     ChangeSequence,
     ChangeType,
     Comment,
@@ -78,9 +94,6 @@ from workers.engines.sql.schema.table import (
 )
 
 PARTS_MAX = 64  # the most indexes, and the most checks, of one table
-INDEX_COLUMNS_MAX = 32
-EXPRESSION_CHARS_MAX = 8_192
-UNINDEXED_TYPES = ("JSON", "JSONB", "FLOAT[]", "DOUBLE[]", "INTERVAL[]")  # equal values may have different texts
 ONLY_RECORDED = "the index is recorded, but no query uses it: only indexes on whole columns of all rows are built"
 SUFFIXES = {PRIMARY: "pkey", UNIQUE: "key", INDEX: "idx", REFERENCE: "fkey", CHECK: "check"}
 
@@ -153,7 +166,7 @@ class SchemaDraft:
             return self._resolve_alter(statement)
         actions = list[tuple[str, Action]]()
         for name in statement.names:
-            if found := self.find_index(name):
+            if found := self.locate_index(name):
                 actions.append((found[0].name, DropAction("INDEX", found[1], statement.if_there, statement.cascades)))
             elif not statement.if_there:
                 raise SqlError("42704", f'index "{name}" does not exist')
@@ -164,10 +177,10 @@ class SchemaDraft:
         name, action, table = statement.table, statement.actions[0], self.find_definition(statement.table)
         noun = statement.tag.removeprefix("ALTER ").lower() if statement.tag.startswith("ALTER") else "table"
         new = action.new if isinstance(action, Rename) and not action.part else ""
-        if new and noun in ("table", "index") and (index := self.find_index(name)):
+        if new and noun in ("table", "index") and (index := self.locate_index(name)):
             return [(index[0].name, Rename(new, index[1]))]
         has_no_effect = statement.actions in ([ChangeOwner()], [TuneStorage()])
-        if has_no_effect and noun == "index" and (index := self.find_index(name)):
+        if has_no_effect and noun == "index" and (index := self.locate_index(name)):
             return [(index[0].name, action)]
         may_be_sequence = noun == "sequence" or (noun == "table" and (new or has_no_effect))
         if may_be_sequence and (found := find_sequence(self.tables, name)) and found.name == name:
@@ -180,6 +193,14 @@ class SchemaDraft:
             noun = "sequence"
         if table is None and statement.if_there:
             return []
+        suits_view = has_no_effect or new or statement.tag == "COMMENT"
+        if (
+            table
+            and table.query
+            and noun == "table"
+            and (suits_view or (table.is_table and statement.tag == "CREATE INDEX"))
+        ):
+            noun = table.object_kind_name
         self.require_definition(name, noun)
         if not new:
             return [(name, one) for one in statement.actions]
@@ -211,7 +232,7 @@ class SchemaDraft:
             raise SqlError("0A000", message, "this needs a table that was created without WITH (prefix = …)")
         return table
 
-    def find_index(self, name: str) -> tuple[Table, str] | None:
+    def locate_index(self, name: str) -> tuple[Table, str] | None:
         """The table of an index, and the index's name without the schema."""
         pairs = ((table, index) for table in self._tables.values() for index in table.index_names)
         return next(
@@ -250,9 +271,10 @@ class SchemaDraft:
     def create(self, wanted: CreateTable) -> None:
         self._check_name_unused(wanted.name, wanted.kind)
         table = Table(wanted.name, 0, wanted.kind, self._rows_prefix(wanted.name), [], version=1)
-        if table.is_namespace:
-            self._context.require_level(f"a {wanted.kind}")
-        elif not wanted.columns:
+        table = structs.replace(table, **wanted.query)
+        if table.is_namespace or table.query:
+            self._context.require_level(f"a {table.object_kind_name}")
+        if not (wanted.columns or table.is_namespace):
             raise unsupported_error("a table without columns")
         self._update_table(table, database=self._context.database, schema=self.schema_of(wanted.name))
         for column in wanted.columns:
@@ -275,11 +297,29 @@ class SchemaDraft:
             )
         for table in tables:
             self._update_table(self._tables[table.name.lower()], is_dropped=True)
+        for table in tables:
+            self._drop_dependent_views(table, "", cascades)
         for name in [
             *(one.name for one in tables if one.kind == ENUM),
             *(one.name for one in column_sequences(tables)),
         ]:
             self._remove_object_uses(name, cascades)
+
+    def _drop_dependent_views(self, table: Table, column: str, cascades: bool) -> None:
+        if (views := dependent_views(self.tables, table, column)) and not cascades:
+            what = f"column {column}" if column else f"{table.object_kind_name} {table.name}"
+            message = f"cannot drop {what} because {views[0].object_kind_name} {views[0].name} depends on it"
+            raise SqlError("2BP01", message, "use CASCADE to drop the view too")
+        if views:
+            self.drop([view.name for view in views], cascades)
+
+    def _change_query(self, view: Table, action: ChangeQuery) -> None:
+        check_replacement(
+            view, changed := structs.replace(view, **action.fields), {one.name.lower(): one for one in self.tables}
+        )
+        for position, column in enumerate(changed.columns):
+            check_column_name_unused(view, column.name, changed.columns[:position])
+        self._update_table(changed)
 
     def _rename_table(self, table: Table, name: str) -> None:
         """The new name gets a definition of its own, and the old one is dropped."""
@@ -289,6 +329,7 @@ class SchemaDraft:
             return [structs.replace(key, **changed) for key, changed in zip(keys, sides, strict=True)]
 
         self._check_name_unused(name, table.kind)
+        refuse_change(self.tables, f"rename {table.name}", table)
         columns = [_with_sequence_name(table, column) for column in table.columns]
         renamed = _with_expressions(structs.replace(table, name=name, columns=columns), without_table_names)
         self._update_table(renamed, prefix=self._rows_prefix(name), version=1)
@@ -311,7 +352,7 @@ class SchemaDraft:
                 self._add_constraint(table, action, is_new=False)
             case AddColumn():
                 self._add_column(table, action)
-                if not _find_column(table, action.column.name):
+                if not find_column(table, action.column.name):
                     self._record_meaning(name, action.column.name)
             case ChangeColumn():
                 self._change_column(table, action)
@@ -323,10 +364,12 @@ class SchemaDraft:
                 self._change_sequence(table, action)
             case ChangeLabels():
                 self._change_enum_labels(table, action)
+            case ChangeQuery():
+                self._change_query(table, action)
             case ChangeOwner():
                 self.notice = NO_OWNERS
             case TuneStorage():
-                _check_tuned_parts(table, action)
+                check_tuned_parts(table, action)
             case ValidateConstraint():
                 self._validate_constraint(table, action.name)
             case Rename(new, ""):
@@ -334,7 +377,7 @@ class SchemaDraft:
             case Rename(new, old):
                 self._rename_constraint(table, old, new)
             case Comment(text):
-                _check_expression_length(text)
+                check_expression_length(text)
                 self._update_table(table, comment=text)
             case DropAction("COLUMN"):
                 self._remove_column(table, action)
@@ -352,12 +395,13 @@ class SchemaDraft:
 
     def _add_column(self, table: Table, action: AddColumn) -> None:
         column = action.column
-        if action.unless_there and _find_column(table, column.name):
+        if action.unless_there and find_column(table, column.name):
             return
-        _check_column_name_unused(table, column.name, table.columns)
+        check_column_name_unused(table, column.name, table.columns)
+        refuse_change(self.tables, f"add column {column.name}", table, column.name)
         if len(table.columns) >= COLUMNS_MAX:
             raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
-        _check_expression_length(column.default + column.expression)
+        check_expression_length(column.default + column.expression)
         used = {*table.field_paths, *table.retired, PRESENCE}
         paths = itertools.chain([column.name], (f"{column.name}#{number}" for number in itertools.count(2)))
         column = self._with_enum_labels(structs.replace(column, path=next(path for path in paths if path not in used)))
@@ -376,12 +420,12 @@ class SchemaDraft:
             self._add_constraint(self.require_owned_table(table.name), constraint, is_new=False)
 
     def _change_column(self, table: Table, action: ChangeColumn) -> None:
-        old, fields = _require_column(table, action.name), action.fields
+        old, fields = require_column(table, action.name), action.fields
         new = structs.replace(old, **fields)
         is_identity = old.generated not in ("", SERIAL)
         if is_identity and ("default" in fields or not new.not_null):
             raise SqlError("42601", f'column "{old.name}" of relation "{table.name}" is an identity column')
-        _check_expression_length(max(new.default, new.comment, key=len))
+        check_expression_length(max(new.default, new.comment, key=len))
         if "default" in fields:
             is_own = old.has_sequence and nextval_sequence_name(new.default) == ColumnSequence(table, old).name.lower()
             new = structs.replace(new, generated=SERIAL * is_own, default="" if is_own else new.default)
@@ -391,7 +435,9 @@ class SchemaDraft:
             raise SqlError("42P16", f'column "{old.name}" is in a primary key')
         if "name" in fields:
             others = [column for column in table.columns if column != old or new.name == old.name]
-            _check_column_name_unused(table, new.name, others)
+            check_column_name_unused(table, new.name, others)
+            for name in old.name, new.name:
+                refuse_change(self.tables, f"rename column {old.name} to {new.name}", table, name)
         table = self._put_column(table, new)
         if new.name != old.name:
             self._rename_column_uses(table, old.name, new.name)
@@ -401,7 +447,7 @@ class SchemaDraft:
     def _record_meaning(self, table_name: str, column_name: str) -> None:
         """Makes a column's new default or generation expression independent of later rules and sessions."""
         table = self.require_owned_table(table_name)
-        column = _require_column(table, column_name)
+        column = require_column(table, column_name)
         if column.default or column.expression:
             field = "default" if column.default else "expression"
             text = with_offsets(getattr(column, field), column.type, table, self.tables, self._zone)
@@ -412,7 +458,8 @@ class SchemaDraft:
         return self._update_table(table, columns=[column if one.path == column.path else one for one in table.columns])
 
     def _change_type(self, table: Table, action: ChangeType) -> None:
-        old = _require_column(table, action.name)
+        old = require_column(table, action.name)
+        refuse_change(self.tables, f"change the type of column {old.name}", table, old.name)
         new = self._with_enum_labels(structs.replace(old, **{"enum": "", "labels": (), **action.fields}))
         if new.generated and new.type not in INTEGERS:
             raise SqlError("22023", "a serial or identity column must be smallint, integer or bigint")
@@ -426,7 +473,7 @@ class SchemaDraft:
             self.conversions.setdefault(table.name, {})[old.name] = expression
         table = self._put_column(table, new)
         if any(new.name in index.columns for index in table.indexes):
-            _check_indexable([new], INDEX)
+            check_indexable([new], INDEX)
         for key in (*table.foreign_keys, *table.referrers):
             self._check_key_types(key)
 
@@ -456,9 +503,10 @@ class SchemaDraft:
             self._update_table(other, foreign_keys=in_keys(other.foreign_keys), referrers=in_keys(other.referrers))
 
     def _remove_column(self, table: Table, action: DropAction) -> None:
-        if action.if_there and not _find_column(table, action.name):
+        if action.if_there and not find_column(table, action.name):
             return
-        column = _require_column(table, action.name)
+        column = require_column(table, action.name)
+        self._drop_dependent_views(table, column.name, action.cascades)
         for other in generated_from(table, column):
             if not action.cascades:
                 raise SqlError("2BP01", f"cannot drop column {column.name} because column {other.name} depends on it")
@@ -468,11 +516,11 @@ class SchemaDraft:
             raise unsupported_error("a table without columns")
         for index in table.indexes:
             is_used = column.name in index.columns or column.name.lower() in referenced_columns(index.condition)
-            if is_used and _find_index(self.require_owned_table(table.name), index.name):
+            if is_used and find_index(self.require_owned_table(table.name), index.name):
                 self._remove_index(self.require_owned_table(table.name), index, action.cascades)
         table = self.require_owned_table(table.name)
         checks = [check for check in table.checks if column.name.lower() not in referenced_columns(check.expression)]
-        recorded = [one for one in table.recorded_indexes if column.name.lower() not in _used_columns(one)]
+        recorded = [one for one in table.recorded_indexes if column.name.lower() not in used_columns(one)]
         table = self._update_table(table, recorded_indexes=recorded)
         columns = [one for one in table.columns if one != column]
         self._update_table(table, columns=columns, checks=checks, retired=[*table.retired, column.path])
@@ -482,7 +530,7 @@ class SchemaDraft:
     # ---- sequences and enums ----
 
     def _change_sequence(self, table: Table, action: ChangeSequence) -> None:
-        old = _require_column(table, action.column)
+        old = require_column(table, action.column)
         is_identity, what = old.generated not in ("", SERIAL), f'column "{old.name}" of relation "{table.name}"'
         if action.identity == "ADD" and old.type not in INTEGERS:
             raise SqlError("22023", "an identity column must be smallint, integer or bigint")
@@ -515,7 +563,7 @@ class SchemaDraft:
     def drop_column_sequence(self, sequence: ColumnSequence, cascades: bool) -> None:
         """CASCADE drops a serial column's default too, but never an identity."""
         table = self.require_owned_table(sequence.table.name)
-        column = _require_column(table, sequence.column.name)
+        column = require_column(table, sequence.column.name)
         if column.generated and not (cascades and column.generated == SERIAL):
             raise SqlError("2BP01", f"cannot drop sequence {sequence.name} because column {column.name} depends on it")
         self._put_column(table, column, generated="", sequence=None)
@@ -536,7 +584,7 @@ class SchemaDraft:
             return sequence
         if (
             sequence.table.is_table
-            or (column := _require_column(self.require_definition(owner, "table"), name)).has_sequence
+            or (column := require_column(self.require_definition(owner, "table"), name)).has_sequence
         ):
             raise unsupported_error("taking a sequence from its column, or giving a column a second one")
         if sequence.table.schema != self.require_owned_table(owner).schema:
@@ -546,7 +594,7 @@ class SchemaDraft:
         self._update_table(sequence.table, is_dropped=True)
         table = self._put_column(self.require_owned_table(owner), column, sequence=options)
         self._change_column(table, ChangeColumn(name, {"default": column.default}))
-        return ColumnSequence(table, _require_column(table, name))
+        return ColumnSequence(table, require_column(table, name))
 
     def _with_enum_labels(self, column: Column) -> Column:
         if not column.enum:
@@ -618,7 +666,7 @@ class SchemaDraft:
         if len(table.checks if wanted.purpose == CHECK else [*table.indexes, *table.recorded_indexes]) >= PARTS_MAX:
             raise SqlError("54000", f"a table can have at most {PARTS_MAX} indexes and keys, and as many checks")
         if wanted.purpose == CHECK:
-            _check_expression_length(wanted.expression)
+            check_expression_length(wanted.expression)
             used = [
                 column.name for column in table.columns if column.name.lower() in referenced_columns(wanted.expression)
             ]
@@ -626,12 +674,12 @@ class SchemaDraft:
             text = with_offsets(wanted.expression, "BOOLEAN", table, self.tables, self._zone)
             self._update_table(table, checks=[*table.checks, Check(name, text, wanted.is_valid, self._rules)])
             return
-        columns = [_require_column(table, name) for name in wanted.columns]
+        columns = [require_column(table, name) for name in wanted.columns]
         names = [column.name for column in columns]
         if wanted.recorded and (not columns or any(column.type in UNINDEXED_TYPES for column in columns)):
             self._record_index(table, wanted, wanted.recorded)
             return
-        _check_indexable(columns, wanted.purpose)
+        check_indexable(columns, wanted.purpose)
         if wanted.purpose == PRIMARY:
             if any(one.purpose == PRIMARY for one in table.indexes):
                 raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
@@ -643,8 +691,8 @@ class SchemaDraft:
         )
         index = Index(name, number, names, wanted.purpose, wanted.is_unique, is_new)
         if wanted.expression or wanted.lowered:
-            _check_expression_length(wanted.expression)
-            _check_columns_exist(table, referenced_columns(wanted.expression))
+            check_expression_length(wanted.expression)
+            check_columns_exist(table, referenced_columns(wanted.expression))
             index = structs.replace(
                 index, condition=wanted.expression, lowered=wanted.lowered, directions=wanted.directions
             )
@@ -658,8 +706,8 @@ class SchemaDraft:
         self._update_table(table, indexes=[*table.indexes, index], last_index=max(number, table.last_index))
 
     def _record_index(self, table: Table, wanted: Constraint, index: RecordedIndex) -> None:
-        _check_expression_length("".join([*index.expressions, *(options for _, options in index.parts)]))
-        _check_columns_exist(table, _used_columns(index))
+        check_expression_length("".join([*index.expressions, *(options for _, options in index.parts)]))
+        check_columns_exist(table, used_columns(index))
         parts = [*(text for text, _ in index.parts), *index.included]
         index = structs.replace(index, name=self._choose_constraint_name(table, wanted, [*map(index_part_name, parts)]))
         self._update_table(table, recorded_indexes=[*table.recorded_indexes, index])
@@ -668,7 +716,7 @@ class SchemaDraft:
     def _build_foreign_key(self, table: Table, index: Index, wanted: Constraint) -> ForeignKey:
         parent = self.require_definition(wanted.parent, "table")
         unique = [one for one in parent.indexes if one.is_unique and one.is_ready and not one.is_computed]
-        named = [_require_column(parent, name).name for name in wanted.parent_columns]
+        named = [require_column(parent, name).name for name in wanted.parent_columns]
         if not named and not (named := next((one.columns for one in unique if one.purpose == PRIMARY), [])):
             raise SqlError("42704", f'there is no primary key for referenced table "{parent.name}"')
         target = next((one for one in unique if sorted(one.columns) == sorted(named)), None)
@@ -683,8 +731,8 @@ class SchemaDraft:
 
     def _check_key_types(self, key: ForeignKey) -> None:
         for own, other in zip(key.columns, key.parent_columns, strict=True):
-            if _type_family(_require_column(self.require_owned_table(key.child), own)) != _type_family(
-                _require_column(self.require_owned_table(key.parent), other)
+            if type_family(require_column(self.require_owned_table(key.child), own)) != type_family(
+                require_column(self.require_owned_table(key.parent), other)
             ):
                 message = f'foreign key constraint "{key.name}" cannot be implemented'
                 raise SqlError("42804", message, f'the columns "{own}" and "{other}" are of different types')
@@ -693,11 +741,11 @@ class SchemaDraft:
         def apply_rename(parts: list[Any]) -> list[Any]:
             return [structs.replace(one, name=new) if one.name == old else one for one in parts]
 
-        if _find_recorded_index(table, old):
+        if find_recorded_index(table, old):
             self._choose_constraint_name(table, Constraint(INDEX, new), [])
             self._update_table(table, recorded_indexes=apply_rename(table.recorded_indexes))
             return
-        index = _find_index(table, old)
+        index = find_index(table, old)
         if index is None and apply_rename(table.checks) == table.checks:
             raise SqlError("42704", f'constraint "{old}" for table "{table.name}" does not exist')
         self._choose_constraint_name(table, Constraint(index.purpose if index else CHECK, new), [])
@@ -708,7 +756,7 @@ class SchemaDraft:
         def mark_valid(parts: list[Any]) -> list[Any]:
             return [structs.replace(part, is_valid=True) if part.name == name else part for part in parts]
 
-        index = _find_index(table, name)
+        index = find_index(table, name)
         if index and index.purpose in (PRIMARY, UNIQUE):
             raise SqlError("42809", f'constraint "{name}" is neither a foreign key nor a check constraint')
         if not (index and index.purpose == REFERENCE) and all(check.name != name for check in table.checks):
@@ -724,14 +772,14 @@ class SchemaDraft:
             self._update_table(parent, referrers=[key if one == before else one for one in parent.referrers])
 
     def _remove_constraint(self, table: Table, action: DropAction) -> None:
-        index = _find_index(table, action.name)
+        index = find_index(table, action.name)
         checks = [check for check in table.checks if check.name != action.name]
         if index and action.what == "INDEX" and index.purpose != INDEX and index.is_ready:
             message = f"cannot drop index {index.name} because a constraint on table {table.name} requires it"
             raise SqlError("2BP01", message, "use ALTER TABLE … DROP CONSTRAINT")
         if index and (action.what == "INDEX" or index.purpose != INDEX):
             self._remove_index(table, index, action.cascades)
-        elif action.what == "INDEX" and (recorded := _find_recorded_index(table, action.name)):
+        elif action.what == "INDEX" and (recorded := find_recorded_index(table, action.name)):
             self._update_table(table, recorded_indexes=[one for one in table.recorded_indexes if one != recorded])
         elif checks != table.checks:
             self._update_table(table, checks=checks)
@@ -782,70 +830,3 @@ def _with_sequence_name(table: Table, column: Column) -> Column:
     name = sequence.name if table.is_table else ""
     options = structs.replace(column.sequence or SequenceOptions(), name=name, first_key=sequence.identity)
     return structs.replace(column, sequence=options)
-
-
-def _find_column(table: Table, name: str) -> Column | None:
-    return next((column for column in table.columns if column.name == name), None)
-
-
-def _require_column(table: Table, name: str) -> Column:
-    if (column := _find_column(table, name)) is None:
-        hint = spelling_hint(name, table.spelled_names)
-        raise SqlError("42703", f'column "{name}" of relation "{table.name}" does not exist', hint)
-    return column
-
-
-def _check_columns_exist(table: Table, names: Iterable[str]) -> None:
-    """Takes the names of an expression, which are in lower case."""
-    for name in names:
-        if name not in table.column_names:
-            _require_column(table, name)
-
-
-def _check_column_name_unused(table: Table, name: str, columns: list[Column]) -> None:
-    for column in columns:
-        if column.name == name:
-            raise SqlError("42701", f'column "{name}" of relation "{table.name}" already exists')
-        if column.name.lower() == name.lower():
-            raise name_taken_error("42701", "column", name, column.name)
-
-
-def _find_index(table: Table, name: str) -> Index | None:
-    return next((index for index in table.indexes if index.name == name), None)
-
-
-def _find_recorded_index(table: Table, name: str) -> RecordedIndex | None:
-    return next((index for index in table.recorded_indexes if index.name == name), None)
-
-
-def _check_tuned_parts(table: Table, action: TuneStorage) -> None:
-    if action.column:
-        _require_column(table, action.column)
-    if action.index and not (_find_index(table, action.index) or _find_recorded_index(table, action.index)):
-        raise SqlError("42704", f'index "{action.index}" for table "{table.name}" does not exist')
-
-
-def _used_columns(index: RecordedIndex) -> set[str]:
-    return {name for expression in index.expressions for name in referenced_columns(expression)}
-
-
-def _type_family(column: Column) -> str:
-    """Returns the column's type family, within which equal values have equal index keys."""
-    if column.is_array:
-        return column.type
-    return "DECIMAL" if column.type in INTEGERS else column.type.partition("(")[0] + column.enum
-
-
-def _check_indexable(columns: list[Column], purpose: str) -> None:
-    if len(columns) > INDEX_COLUMNS_MAX:
-        raise SqlError("54011", f"cannot use more than {INDEX_COLUMNS_MAX} columns in an index")
-    for column in columns:
-        if columns.count(column) > 1 and purpose != INDEX:
-            raise SqlError("42701", f'column "{column.name}" appears twice in a constraint')
-        if column.type in UNINDEXED_TYPES:
-            raise unsupported_error(f"an index or a key on a column of {column.type}")
-
-
-def _check_expression_length(expression: str) -> None:
-    if len(expression) > EXPRESSION_CHARS_MAX:
-        raise SqlError("54000", f"an expression or a comment can have at most {EXPRESSION_CHARS_MAX} characters")

@@ -46,6 +46,8 @@ class Kind(Enum):
     OTHER_DEFINITION = ("DROP", "REINDEX", "COMMENT", "DO"), Trait.DEFINES
     CREATE_DATABASE = ("CreatedbStmt",), Trait.DEFINES
     DROP_DATABASE = ("DropdbStmt",), Trait.DEFINES
+    DEFINITION_BY_QUERY = ("ViewStmt", "CreateTableAsStmt"), Trait.DEFINES
+    REFRESH = ("RefreshMatViewStmt",), Trait.DEFINES
     CHECK = ("CHECK",), Trait.GIVES_ROWS | Trait.IS_EXTENDED
     MAINTENANCE = ("VACUUM", "ANALYZE"), Trait.NONE
     LOCK = ("LOCK",), Trait.NONE

@@ -73,6 +73,7 @@ NO_OWNERS = "OWNER TO has no effect: objects have no owner, and ACL SETUSER gran
 NO_STATISTICS = "extended statistics are not kept: the planner does not use them"
 UNCOMMENTED = {"SCHEMA": "a schema", "INDEX": "an index", "TABCONSTRAINT": "a constraint", "SEQUENCE": "a sequence"}
 UNCOMMENTED |= {"TYPE": "a type", "DATABASE": "a database", "STATISTIC_EXT": "statistics"}
+VIEWS = ("VIEW", "MATERIALIZED VIEW")
 ACTIONS = {"c": CASCADE, "n": SET_NULL, "d": SET_DEFAULT}
 UNLESS_DUPLICATE = "; EXCEPTION WHEN DUPLICATE_OBJECT THEN NULL ; END"
 TIMINGS = {  # attributes that follow a column constraint as separate nodes
@@ -203,14 +204,22 @@ class ValidateConstraint:
     name: str
 
 
+@dataclass(frozen=True, slots=True)
+class ChangeQuery:
+    """CREATE OR REPLACE VIEW, or a REFRESH that changes whether its view is populated."""
+
+    fields: dict[str, Any]  # the new values of fields of Table
+
+
 ColumnAction = AddColumn | ChangeColumn | ChangeType | ChangeSequence
 ConstraintAction = Constraint | ValidateConstraint
-Action = ColumnAction | ConstraintAction | ChangeLabels | ChangeOwner | TuneStorage | Rename | Comment | DropAction
+ObjectAction = ChangeLabels | ChangeQuery | ChangeOwner | TuneStorage | Rename | Comment
+Action = ColumnAction | ConstraintAction | ObjectAction | DropAction
 
 
 @dataclass(frozen=True, slots=True)
 class CreateTable:
-    """CREATE TABLE, SEQUENCE or TYPE."""
+    """CREATE of any definition."""
 
     name: str
     unless_there: bool
@@ -219,6 +228,7 @@ class CreateTable:
     tag: str = "CREATE TABLE"
     kind: str = "hash"
     notice: str = ""
+    query: dict[str, Any] = field(default_factory=dict)  # the fields of Table that a view has
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,7 +274,7 @@ def parse(text: str) -> Statement | None:
         return None
     if start == ("CHECK", "TABLE"):
         alike = postgres.parse(f"REINDEX {statement.text_between_tokens(1, len(statement.tokens))}")
-        return NamedObjectsStatement("CHECK TABLE", [_relation_name(alike.fields["relation"])])
+        return NamedObjectsStatement("CHECK TABLE", [relation_name(alike.fields["relation"])])
     if (found := _parse_statement(DefinitionSource(statement))) is None:
         raise unsupported_error(statement.text_between_tokens(0, min(len(statement.tokens), 6))[:128])
     return found if isinstance(found, NamedObjectsStatement) else replace(found, notice=storage_notice(statement.tree))
@@ -304,19 +314,19 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
             return _parse_create_table(source, fields)
         case "CreateSchemaStmt", _:
             return _parse_create_schema(fields)
-        case "CreateTableAsStmt", _:
-            raise unsupported_error("CREATE TABLE … AS", "list the columns, and use INSERT … SELECT")
         case "IndexStmt", _:
-            return Alter("CREATE INDEX", _relation_name(fields["relation"]), False, [_parse_index(source, fields)])
+            return Alter("CREATE INDEX", relation_name(fields["relation"]), False, [_parse_index(source, fields)])
         case "AlterTableStmt", {"objtype": "OBJECT_TABLE"}:
             actions = [_parse_alter_action(source, one["AlterTableCmd"]) for one in fields["cmds"]]
             _check_conversions(actions)
-            return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, actions)
-        case "AlterTableStmt", {"objtype": "OBJECT_SEQUENCE" | "OBJECT_INDEX" as kind, "cmds": [change]}:
+            return Alter("ALTER TABLE", relation_name(fields["relation"]), if_there, actions)
+        case "AlterTableStmt", {"objtype": kind, "cmds": [change]} if _object_kind(kind) in (
+            *VIEWS,
+            "SEQUENCE",
+            "INDEX",
+        ):
             if (action := _parse_alter_action(source, change["AlterTableCmd"])) in (ChangeOwner(), TuneStorage()):
-                return Alter(
-                    kind.replace("OBJECT_", "ALTER "), _relation_name(fields["relation"], kind), if_there, [action]
-                )
+                return Alter(f"ALTER {_object_kind(kind)}", relation_name(fields["relation"], kind), if_there, [action])
         case "AlterOwnerStmt", {"objectType": "OBJECT_TYPE"}:
             return Alter("ALTER TYPE", _unqualified_name(_name_parts(fields["object"])), False, [ChangeOwner()])
         case "RenameStmt", _:
@@ -324,14 +334,14 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
         case "DropStmt", _:
             return _parse_drop(fields)
         case "TruncateStmt", _:
-            names = [_relation_name(one["RangeVar"]) for one in fields["relations"]]
+            names = [relation_name(one["RangeVar"]) for one in fields["relations"]]
             return NamedObjectsStatement(
                 "TRUNCATE TABLE", names, False, _has_cascade_option(fields), "restart_seqs" in fields
             )
         case "ReindexStmt", {"kind": "REINDEX_OBJECT_TABLE"}:
             _refuse_other_fields(fields, "REINDEX", "kind relation")
-            return NamedObjectsStatement("REINDEX", [_relation_name(fields["relation"])])
-        case "CommentStmt", {"objtype": "OBJECT_TABLE"}:
+            return NamedObjectsStatement("REINDEX", [relation_name(fields["relation"])])
+        case "CommentStmt", {"objtype": "OBJECT_TABLE" | "OBJECT_VIEW" | "OBJECT_MATVIEW"}:
             return Alter(
                 "COMMENT", _unqualified_name(_name_parts(fields["object"])), False, [Comment(fields.get("comment", ""))]
             )
@@ -343,7 +353,7 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
         case "AlterSeqStmt", _:
             return Alter(
                 "ALTER SEQUENCE",
-                _relation_name(fields["sequence"]),
+                relation_name(fields["sequence"]),
                 if_there,
                 [_parse_sequence_options(fields["options"])],
             )
@@ -361,10 +371,14 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
     return None
 
 
+def _object_kind(name: str) -> str:
+    return name.removeprefix("OBJECT_").replace("MATVIEW", "MATERIALIZED VIEW")
+
+
 def _parse_drop(fields: Tree) -> NamedObjectsStatement | None:
     objects = [*map(_name_parts, fields["objects"])]
-    match kind := fields["removeType"].removeprefix("OBJECT_"):
-        case "TABLE" | "SEQUENCE" | "TYPE" | "SCHEMA":
+    match kind := _object_kind(fields["removeType"]):
+        case "TABLE" | "SEQUENCE" | "TYPE" | "SCHEMA" | "VIEW" | "MATERIALIZED VIEW":
             names = [*map(_unqualified_name, objects)]
         case "INDEX":
             names = [*map(_index_name, objects)]
@@ -377,20 +391,20 @@ def _parse_drop(fields: Tree) -> NamedObjectsStatement | None:
 
 def _parse_rename(fields: Tree) -> Alter | None:
     new, if_there = fields["newname"], "missing_ok" in fields
-    match kind := fields["renameType"].removeprefix("OBJECT_"):
-        case "TABLE" | "INDEX" | "SEQUENCE":
+    match kind := _object_kind(fields["renameType"]):
+        case "TABLE" | "INDEX" | "SEQUENCE" | "VIEW" | "MATERIALIZED VIEW":
             return Alter(
-                f"ALTER {kind}", _relation_name(fields["relation"], fields["renameType"]), if_there, [Rename(new)]
+                f"ALTER {kind}", relation_name(fields["relation"], fields["renameType"]), if_there, [Rename(new)]
             )
         case "TYPE":
             return Alter(
                 "ALTER TYPE", _unqualified_name(_name_parts(fields["object"])), False, [Rename(_new_type_name(new))]
             )
         case "TABCONSTRAINT":
-            return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, [Rename(new, fields["subname"])])
+            return Alter("ALTER TABLE", relation_name(fields["relation"]), if_there, [Rename(new, fields["subname"])])
         case "COLUMN" if fields["relationType"] == "OBJECT_TABLE":
             change = ChangeColumn(fields["subname"], {"name": new})
-            return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, [change])
+            return Alter("ALTER TABLE", relation_name(fields["relation"]), if_there, [change])
     return None
 
 
@@ -399,7 +413,7 @@ def parse_set_constraints(text: str) -> tuple[list[str], bool]:
     if (statement := postgres.parse(text)).kind == "VariableSetStmt":
         raise SqlError("42704", 'unrecognized configuration parameter "constraints"')
     fields = statement.fields
-    return [_relation_name(one["RangeVar"]) for one in fields.get("constraints", ())], "deferred" in fields
+    return [relation_name(one["RangeVar"]) for one in fields.get("constraints", ())], "deferred" in fields
 
 
 def has_prefix_option(statement: postgres.Statement) -> bool:
@@ -437,7 +451,7 @@ def _qualified_column(parts: list[str]) -> tuple[str, str]:
     return _unqualified_name(parts[:-1]), parts[-1]
 
 
-def _relation_name(fields: Tree, kind: str = "OBJECT_TABLE") -> str:
+def relation_name(fields: Tree, kind: str = "OBJECT_TABLE") -> str:
     if fields["relpersistence"] == "t":
         raise unsupported_error("a temporary relation")
     parts = [fields[part] for part in ("catalogname", "schemaname", "relname") if part in fields]
@@ -464,7 +478,7 @@ def _has_cascade_option(fields: Tree) -> bool:
 def _parse_create_table(source: DefinitionSource, fields: Tree) -> CreateTable:
     _refuse_other_fields(fields, "a table", "relation tableElts options if_not_exists oncommit")
     check_storage_parameters(fields.get("options"), "use prefix and type")
-    name, columns, constraints = _relation_name(fields["relation"]), list[Column](), list[Constraint]()
+    name, columns, constraints = relation_name(fields["relation"]), list[Column](), list[Constraint]()
     if fields["oncommit"] != "ONCOMMIT_NOOP":
         raise unsupported_error("a table with ON COMMIT")
     for element in fields.get("tableElts", ()):
@@ -615,7 +629,7 @@ def _parse_constraint(source: DefinitionSource, fields: Tree, columns: list[str]
                 is_valid=is_valid,
             )
             return replace(
-                found, parent=_relation_name(fields["pktable"]), parent_columns=_name_parts(fields.get("pk_attrs"))
+                found, parent=relation_name(fields["pktable"]), parent_columns=_name_parts(fields.get("pk_attrs"))
             )
     raise unsupported_error(f"the constraint {kind}")
 
@@ -808,7 +822,7 @@ def _parse_identity(fields: Tree) -> ChangeSequence:
 
 def _parse_create_sequence(fields: Tree) -> CreateTable:
     column = Column("last_value", "BIGINT", "", sequence=SequenceOptions(**_new_sequence(fields).options))
-    name = _relation_name(fields["sequence"])
+    name = relation_name(fields["sequence"])
     return CreateTable(name, "if_not_exists" in fields, [column], [], "CREATE SEQUENCE", SEQUENCE)
 
 

@@ -20,6 +20,7 @@ class Relation(NamedTuple):
     is_source: bool  # it is an item of FROM
     is_written: bool  # it is the target of a write
     entries: frozenset[str]  # the names of the entries of WITH that it could see
+    query: Tree  # the fields of the innermost SELECT or write
 
     @property
     def parts(self) -> list[str]:
@@ -27,25 +28,26 @@ class Relation(NamedTuple):
 
 
 def find_relations(tree: Tree) -> Iterator[Relation]:
-    waiting: list[tuple[str, Any, str, frozenset[str]]] = [("", tree, "", frozenset())]
+    waiting: list[tuple[str, Any, str, frozenset[str], Tree]] = [("", tree, "", frozenset(), {})]
     while waiting:
-        key, part, statement, entries = waiting.pop()
+        key, part, statement, entries, query = waiting.pop()
         if type(part) is list:
-            waiting += [(key, one, statement, entries) for one in reversed(part)]
+            waiting += [(key, one, statement, entries, query) for one in reversed(part)]
         elif type(part) is not dict or key in WITHOUT_TABLES:
             continue
         elif "relname" in part:
             is_source = key == "RangeVar" and statement in WITH_SOURCES
             if not (is_source and "schemaname" not in part and part["relname"] in entries):
-                yield Relation(part, is_source, key == "relation" and statement in WRITE_NODES, entries)
+                yield Relation(part, is_source, key == "relation" and statement in WRITE_NODES, entries, query)
         else:
             statement = key if key.endswith("Stmt") else statement
             clause = part.get("withClause", {})
             names = [one["CommonTableExpr"]["ctename"] for one in clause.get("ctes", ())]
             for place, entry in enumerate(clause.get("ctes", ())):
-                waiting.append(("", entry, statement, entries.union(names if "recursive" in clause else names[:place])))
-            inner = entries.union(names)
-            waiting += [(name, one, statement, inner) for name, one in reversed(part.items()) if name != "withClause"]
+                seen = entries.union(names if "recursive" in clause else names[:place])
+                waiting.append(("", entry, statement, seen, query))
+            scope = statement, entries.union(names), part if key in WITH_SOURCES or "limitOption" in part else query
+            waiting += [(name, one, *scope) for name, one in reversed(part.items()) if name != "withClause"]
 
 
 def name_edit(statement: Statement, location: int, part_count: int, text: str) -> Edit:

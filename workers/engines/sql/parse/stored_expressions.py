@@ -16,6 +16,7 @@ from workers.engines.sql.parse.scanner import (
     quote_identifier,
     quote_literal,
     strip_quotes,
+    token_name,
     tokens,
 )
 from workers.engines.sql.schema.namespaces import name_in_schema
@@ -171,8 +172,7 @@ def _object_tokens(statement: Statement) -> Iterator[tuple[str, Token]]:
 
 
 def referenced_types_and_sequences(expression: str) -> set[str]:
-    """The names of the types and sequences that it uses, in lower case."""
-    return {name for name, _ in _object_tokens(postgres.parse(SELECT + expression))} if expression else set()
+    return named_objects(postgres.parse(SELECT + expression)) if expression else set()
 
 
 def referenced_sequences(expression: str) -> set[str]:
@@ -202,14 +202,20 @@ def returns_set(expression: str) -> bool:
     return any(map(SET_RETURNING.fullmatch, names - {"json_keys", "map_keys"}))  # duckdb's two give a list
 
 
-def with_objects_spelled(expression: str, spell: Callable[[str], str]) -> str:
-    """Replaces the names of types and sequences for which `spell` returns a text."""
-    statement, edits = postgres.parse(SELECT + expression), list[Edit]()
+def named_objects(statement: Statement) -> set[str]:
+    """The names of the types and sequences that it uses, in lower case."""
+    return {name for name, _ in _object_tokens(statement)}
+
+
+def respelled_objects(statement: Statement, spell: Callable[[str], str]) -> Iterator[Edit]:
+    """Replaces the names of types and sequences for which `spell` returns a text, unless they have a schema."""
     for _, token in _object_tokens(statement):
         is_text = token.kind == "string"
-        if text := spell(relation_name(strip_quotes(token.text)) if is_text else strip_quotes(token.text)):
-            edits.append(Edit(token.start, token.end, quote_literal(text) if is_text else text))
-    return apply_edits(statement.text, edits).removeprefix(SELECT) if edits else expression
+        is_qualified = statement.keyword_at(statement.token_index_at(token.start) - 1) == "."
+        if not is_qualified and (
+            text := spell(relation_name(strip_quotes(token.text)) if is_text else token_name(token))
+        ):
+            yield Edit(token.start, token.end, quote_literal(text) if is_text else text)
 
 
 def with_object_renamed(expression: str, old: str, new: str) -> str:

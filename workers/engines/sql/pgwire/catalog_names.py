@@ -6,9 +6,12 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from workers.engines.sql.parse.scanner import quote_identifier
-from workers.engines.sql.parse.stored_expressions import with_objects_spelled
+from workers.engines.sql.parse.postgres import Tree, name_parts, parse
+from workers.engines.sql.parse.relations import find_relations, name_edit
+from workers.engines.sql.parse.scanner import Edit, apply_edits, quote_identifier
+from workers.engines.sql.parse.stored_expressions import SELECT, respelled_objects
 from workers.engines.sql.schema.namespaces import PUBLIC, name_in_schema, split_name
+from workers.engines.sql.schema.table import Table
 
 Row = tuple[str, dict[str, Any]]  # the catalog's table, and the columns that are not empty
 
@@ -22,6 +25,12 @@ RESERVED = re.compile(  # the reserved words that are common as names
 def quote_if_needed(name: str) -> str:
     is_plain = re.fullmatch(r"[a-z_][a-z0-9_]*", name) and not RESERVED.fullmatch(name)
     return name if is_plain else quote_identifier(name)
+
+
+def _given_name(target: Tree) -> str:
+    """That of a selected column or of an alias, or nothing."""
+    item = target["ResTarget"]
+    return item.get("name") or "".join(name_parts(item["val"].get("ColumnRef", {}).get("fields", ()))[-1:])
 
 
 class CatalogNames:
@@ -47,10 +56,29 @@ class CatalogNames:
         is_short = self._is_found_alone(name) and not self._qualifies
         return quote_if_needed(self.split(name)[1]) if is_short else self.qualified(name)
 
+    def _printed_object(self, name: str) -> str:
+        """Nothing for a built-in type, and for a name that is right as it stands."""
+        is_plain = self.split(name)[0] == PUBLIC and self._is_found_alone(name) and not self._qualifies
+        return "" if is_plain or name.lower() not in self._names else self.printed(name)
+
     def printed_expression(self, text: str) -> str:
-        if '"' not in text or len(self.schema_oids) == 1:
+        if not text or (not self._qualifies and len(self.schema_oids) == 1):
             return text
-        return with_objects_spelled(text, lambda name: "" if self.split(name)[0] == PUBLIC else self.printed(name))
+        statement = parse(SELECT + text)
+        return apply_edits(statement.text, respelled_objects(statement, self._printed_object))[len(SELECT) :]
+
+    def printed_query(self, view: Table) -> str:
+        """A query whose columns have the view's names."""
+        query, edits = parse(view.query), list[Edit]()
+        for relation in find_relations(query.tree):
+            name = next((used for used in view.uses if used.lower() == relation.parts[-1].lower()), relation.parts[-1])
+            edits.append(name_edit(query, relation.fields["location"], len(relation.parts), self.printed(name)))
+        text = apply_edits(query.text, [*edits, *respelled_objects(query, self._printed_object)])
+        names = [column.name for column in view.columns]
+        if [*map(_given_name, query.fields.get("targetList", ()))] != names:
+            listed = ", ".join(map(quote_if_needed, names))
+            text = f"SELECT {listed} FROM ({text}) AS {quote_if_needed(view.name_without_schema)} ({listed})"
+        return f" {text};"
 
     def spellings(self, name: str) -> list[str]:
         """The texts that lead to an object, in lower case and without quotes."""

@@ -36,6 +36,7 @@ from workers.engines.sql.schema.table import (
     BY_DEFAULT,
     CASCADE,
     ENUM,
+    MATERIALIZED,
     PLAIN_NUMERIC,
     PRIMARY,
     REFERENCE,
@@ -44,6 +45,7 @@ from workers.engines.sql.schema.table import (
     SET_DEFAULT,
     SET_NULL,
     UNIQUE,
+    VIEW,
     Column,
     ForeignKey,
     Index,
@@ -176,7 +178,7 @@ class _Relation:
         table = self._table
         if table.is_namespace:
             return
-        if not table.is_table:
+        if not (table.is_table or table.query):
             yield from self._enum_rows() if table.kind == ENUM else self._sequence_rows(self._oid, table.columns[0])
             return
         for place, text in enumerate([table.comment, *(column.comment for column in table.columns)]):
@@ -187,10 +189,22 @@ class _Relation:
                 )
         indexes = [one for one in table.indexes if one.purpose != REFERENCE]
         options = [f"prefix={table.prefix}", f"type={table.kind}"] if table.kind and not table.is_owned else None
+        if table.kind == VIEW and not table.owner:
+            options = ["security_invoker=true"]
         has = {"relhasindex": bool(indexes or table.recorded_indexes), "relchecks": len(table.checks)}
         has["relhastriggers"] = bool(table.foreign_keys or table.referrers)  # psql looks for foreign keys only then
+        has |= {"relispopulated": table.is_populated, "relhasrules": bool(table.query)}
+        kind = {VIEW: "v", MATERIALIZED: "m"}.get(table.object_kind_name, "r")
+        if table.query:
+            yield from self._query_rows()
         yield from self._names.class_rows(
-            self._oid, self._name, "r", relnatts=len(self._schema), relam=HEAP, reloptions=options, **has
+            self._oid,
+            self._name,
+            kind,
+            relnatts=len(self._schema),
+            relam=HEAP * table.is_table,
+            reloptions=options,
+            **has,
         )
         columns = {column.name: column for column in table.columns if table.is_owned}
         for place, field in enumerate(self._schema, 1):
@@ -206,6 +220,19 @@ class _Relation:
             yield from self._constraint_rows(check.name, "c", used, f"CHECK ({text})", conbin=text)
         for key in table.foreign_keys:
             yield from self._foreign_key(key)
+
+    def _query_rows(self) -> Iterator[Row]:
+        """Yields a view's rule, and the dependencies by which pg_dump orders its statements."""
+        oid = next(self._next_oids)
+        yield "definitions", {"defined": self._oid, "texts": [self._names.printed_query(self._table)]}
+        rule = {"rulename": "_RETURN", "ev_type": "1", "ev_enabled": "O", "is_instead": True}
+        yield "pg_rewrite", rule | {"oid": oid, "ev_class": self._oid}
+        row = {"classid": CLASS_IDS["pg_rewrite"], "objid": oid}
+        yield "pg_depend", row | {"refclassid": PG_CLASS, "refobjid": self._oid, "deptype": "i"}
+        for name in (name for name in self._table.uses if name in self._tables):
+            used = table_definition_from_schema(self._tables[name])
+            catalog = CLASS_IDS["pg_type" if used and used.kind == ENUM else "pg_class"]
+            yield "pg_depend", row | {"refclassid": catalog, "refobjid": self._oids[name], "deptype": "n"}
 
     def _column_rows(self, place: int, field: pa.Field, column: Column | None) -> Iterator[Row]:
         oid, modifier = _type_and_modifier(field, column)

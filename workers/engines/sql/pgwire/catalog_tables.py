@@ -18,7 +18,7 @@ KINDS = {
 
 CLASS_IDS = {  # the object ids of the catalog's own tables
     "pg_type": 1247, "pg_attribute": 1249, "pg_proc": 1255, "pg_class": 1259, "pg_am": 2601, "pg_attrdef": 2604,
-    "pg_constraint": 2606, "pg_namespace": 2615,
+    "pg_constraint": 2606, "pg_namespace": 2615, "pg_rewrite": 2618,
 }  # fmt: skip
 
 PG = """
@@ -93,8 +93,6 @@ pg_subscription oid:o subdbid:o subname subowner:o
 pg_largeobject_metadata oid:o lomowner:o lomacl:a
 pg_seclabels objoid:o classoid:o objsubid:i objtype objnamespace:o objname provider label
 pg_shseclabel objoid:o classoid:o provider label
-pg_matviews schemaname matviewname matviewowner tablespace hasindexes:b ispopulated:b definition
-pg_views schemaname viewname viewowner definition
 pg_prepared_xacts transaction:i gid prepared owner database
 table_counts seq_scan:l seq_tup_read:l idx_scan:l idx_tup_fetch:l n_tup_ins:l n_tup_upd:l n_tup_del:l n_tup_hot_upd:l
  n_live_tup:l n_dead_tup:l n_mod_since_analyze:l n_ins_since_vacuum:l last_vacuum:t last_autovacuum:t last_analyze:t
@@ -125,7 +123,6 @@ sizes sized own_bytes:l indexes_bytes:l
 """
 
 INFORMATION = """
-views table_catalog table_schema table_name view_definition check_option is_updatable is_insertable_into
 routines specific_catalog specific_schema specific_name routine_catalog routine_schema routine_name routine_type
  data_type routine_definition external_language
 parameters specific_catalog specific_schema specific_name ordinal_position:i parameter_mode parameter_name data_type
@@ -156,6 +153,14 @@ pg.user_classes AS SELECT c.*, nspname AS schemaname FROM pg.pg_class c JOIN pg.
 pg.pg_tables AS SELECT schemaname, relname AS tablename, getvariable('user') AS tableowner, CAST(NULL AS
   VARCHAR) AS tablespace, relhasindex AS hasindexes, false AS hasrules, false AS hastriggers, false AS rowsecurity
   FROM pg.user_classes WHERE relkind = 'r';
+pg.pg_views AS SELECT schemaname, relname AS viewname, getvariable('user') AS viewowner, texts[1] AS definition
+  FROM pg.user_classes JOIN pg.definitions ON defined = oid WHERE relkind = 'v';
+pg.pg_matviews AS SELECT schemaname, relname AS matviewname, getvariable('user') AS matviewowner, NULL::VARCHAR AS
+  tablespace, relhasindex AS hasindexes, relispopulated AS ispopulated, texts[1] AS definition
+  FROM pg.user_classes JOIN pg.definitions ON defined = oid WHERE relkind = 'm';
+info.views AS SELECT getvariable('database') AS table_catalog, schemaname AS table_schema, viewname AS table_name,
+  definition AS view_definition, 'NONE' AS check_option, 'NO' AS is_updatable, 'NO' AS is_insertable_into
+  FROM pg.pg_views;
 pg.user_tables AS SELECT oid AS relid, schemaname, relname FROM pg.user_classes WHERE relkind = 'r';
 pg.pg_statio_all_tables AS SELECT * FROM pg.user_tables LEFT JOIN pg.io_counts ON true;
 pg.pg_statio_user_tables AS SELECT * FROM pg.pg_statio_all_tables;
@@ -201,10 +206,11 @@ info.schemata AS SELECT getvariable('database') AS catalog_name, nspname AS sche
   default_character_set_schema, CAST(NULL AS VARCHAR) AS default_character_set_name, CAST(NULL AS VARCHAR) AS
   sql_path FROM pg.pg_namespace;
 info.tables AS SELECT getvariable('database') AS table_catalog, schemaname AS table_schema, relname AS table_name,
-  'BASE TABLE' AS table_type, CAST(NULL AS VARCHAR) AS self_referencing_column_name, CAST(NULL AS VARCHAR) AS
+  if(relkind = 'v', 'VIEW', 'BASE TABLE') AS table_type,
+  CAST(NULL AS VARCHAR) AS self_referencing_column_name, CAST(NULL AS VARCHAR) AS
   reference_generation, CAST(NULL AS VARCHAR) AS user_defined_type_catalog, CAST(NULL AS VARCHAR) AS
   user_defined_type_schema, CAST(NULL AS VARCHAR) AS user_defined_type_name, 'NO' AS is_insertable_into, 'NO' AS
-  is_typed, CAST(NULL AS VARCHAR) AS commit_action FROM pg.user_classes WHERE relkind = 'r';
+  is_typed, CAST(NULL AS VARCHAR) AS commit_action FROM pg.user_classes WHERE relkind IN ('r', 'v');
 info.columns AS SELECT getvariable('database') AS table_catalog, schemaname AS table_schema, relname AS table_name,
   attname AS column_name, attnum AS ordinal_position, if(attgenerated = '', adbin, NULL) AS column_default,
   if(attnotnull, 'NO', 'YES') AS is_nullable,
@@ -230,12 +236,12 @@ info.columns AS SELECT getvariable('database') AS table_catalog, schemaname AS t
   seqmax::VARCHAR AS identity_maximum, seqmin::VARCHAR AS identity_minimum, 'NO' AS identity_cycle,
   if(attgenerated = '', 'NEVER', 'ALWAYS') AS is_generated,
   if(attgenerated = '', NULL, adbin) AS generation_expression,
-  if(contains(reloptions, 'type=series'), 'NO', 'YES') AS is_updatable
+  if(relkind = 'v' OR contains(reloptions, 'type=series'), 'NO', 'YES') AS is_updatable
   FROM pg.pg_attribute JOIN pg.user_classes c ON attrelid = c.oid JOIN pg.pg_type t ON t.oid = atttypid
   JOIN pg.pg_namespace n ON n.oid = typnamespace
   JOIN pg.titles ON titled = atttypid LEFT JOIN pg.pg_attrdef ON adrelid = attrelid AND adnum = attnum
   LEFT JOIN pg.pg_depend ON refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
-  LEFT JOIN pg.pg_sequence ON seqrelid = objid ORDER BY attrelid, attnum;
+  LEFT JOIN pg.pg_sequence ON seqrelid = objid WHERE relkind <> 'm' ORDER BY attrelid, attnum;
 info.table_privileges AS SELECT getvariable('user') AS grantor, getvariable('user') AS grantee, table_catalog,
   table_schema, table_name, unnest(privileges_on(oid)) AS privilege_type, 'NO' AS is_grantable, 'YES' AS with_hierarchy
   FROM info.tables JOIN pg.user_classes ON relname = table_name AND schemaname = table_schema;
@@ -287,7 +293,6 @@ pg_get_constraintdef(a) AS definition(a, 0), (a, b) AS definition(a, 0);
 pg_get_indexdef(a) AS definition(a, 0), (a, b, c) AS definition(a, b);
 pg_partition_ancestors(x) AS CAST(NULL AS UINTEGER);
 pg_partition_ancestors(x) AS TABLE SELECT CAST(NULL AS UINTEGER) AS relid, 0 AS depth WHERE false;
-pg_get_viewdef(a) AS CAST(NULL AS VARCHAR), (a, b) AS CAST(NULL AS VARCHAR);
 pg_get_functiondef(a) AS CAST(NULL AS VARCHAR);
 pg_get_function_sqlbody(a) AS CAST(NULL AS VARCHAR);
 pg_get_function_result(a) AS CAST(NULL AS VARCHAR);
@@ -330,6 +335,7 @@ quote_literal(x) AS CASE WHEN contains(x, chr(92)) THEN 'E''' ELSE '''' END ||
   replace(replace(x, '''', ''''''), chr(92), chr(92) || chr(92)) || '''';
 regclass(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(spelled) FROM pg.spellings
   WHERE spelling = full_name(x) AND NOT spells_type));
+pg_get_viewdef(a) AS definition(regclass(a), 0), (a, b) AS definition(regclass(a), 0);
 class_name(x) AS coalesce((SELECT min(printed) FROM pg.spellings WHERE spelled = x), x::VARCHAR);
 regtype(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(titled) FROM pg.titles
   WHERE last_name(x) IN (title, lower(short_title)) AND titled < 16384), (SELECT min(spelled) FROM pg.spellings

@@ -214,7 +214,9 @@ class Dispatcher:
             return None, {}
         # Even an empty list checks the right to use SQL.
         tables = await self.session.tables(None if needs_definitions(parse(text)) else frozenset())
-        return as_catalog_query(await self.session.resolve_text(text) if tables else text, tables), tables
+        return as_catalog_query(
+            await self.session.resolve_text(text, expands_views=False) if tables else text, tables
+        ), tables
 
     async def _query_catalog(
         self,

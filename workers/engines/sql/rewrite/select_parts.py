@@ -26,7 +26,7 @@ AGGREGATE_MACROS |= {"json_group_array", "json_group_object", "json_group_struct
 
 
 @compute_once
-def _aggregate_names() -> frozenset[str]:
+def aggregate_names() -> frozenset[str]:
     with empty_database().cursor() as cursor:
         rows = cursor.sql("SELECT function_name FROM duckdb_functions() WHERE function_type = 'aggregate'").fetchall()
     return frozenset(name for (name,) in rows) | AGGREGATE_MACROS
@@ -41,7 +41,7 @@ def source_name(source: Node) -> str:
 
 
 def is_aggregate_call(node: Node) -> bool:
-    return node["class"] == "FUNCTION" and called_name(node) in _aggregate_names()
+    return node["class"] == "FUNCTION" and called_name(node) in aggregate_names()
 
 
 def is_volatile_call(node: Node) -> bool:

@@ -31,6 +31,16 @@ def definition_exists_error(kind: str, name: str, taken: str) -> SqlError:
     return name_taken_error(*("42710", "type") if kind == ENUM else ("42P07", "relation"), name, taken)
 
 
+def check_view_uses(changed: Table, others: Iterable[Table]) -> None:
+    """Raises SqlError if a view would use a definition that is dropped."""
+    live = {table.name: table for table in others if table.database == changed.database and not table.is_dropped}
+    if changed.is_dropped and (view := next((one for one in live.values() if changed.name in one.uses), None)):
+        message = f"cannot drop {changed.name} because {view.object_kind_name} {view.name} depends on it"
+        raise SqlError("2BP01", message, "drop the view first")
+    if not changed.is_dropped and (missing := [name for name in changed.uses if name not in live]):
+        raise SqlError("42P01", f'relation "{missing[0]}" does not exist')
+
+
 def check_target_names(table: Table, name: str, columns: Iterable[str] = ()) -> None:
     """Raises SqlError if a write has found its table or a column only by ignoring case."""
     if name != table.name:

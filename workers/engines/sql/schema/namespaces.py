@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.sequences import column_sequences
-from workers.engines.sql.schema.table import DATABASE, ENUM, NAME_BYTES_MAX, SCHEMA, Table
+from workers.engines.sql.schema.table import DATABASE, ENUM, NAME_BYTES_MAX, SCHEMA, VIEW, Table
 
 MAIN_DATABASE = "nodedb"
 MAIN_NAMES = (MAIN_DATABASE, "postgres", "default")  # libpq sends the user's name if it has none for the database
@@ -96,12 +96,13 @@ def _has_prefix(table: Table, prefix: str) -> bool:
     return (name := table.catalog_name.lower()) != prefix and name.startswith(prefix)
 
 
-class NameDirectory(Struct, frozen=True):
-    """The names of one database, whoever may read their objects. Without schemas it is empty."""
+class NameDirectory(Struct, frozen=True, dict=True):
+    """The names of one database, whoever may read their objects."""
 
     schemas: frozenset[str] = frozenset()  # except public
-    relations: frozenset[str] = frozenset()  # tables, sequences and indexes, with their schemas and in lower case
+    relations: frozenset[str] = frozenset()  # tables, sequences and indexes in lower case, if there are schemas
     types: frozenset[str] = frozenset()  # likewise
+    views: dict[str, Table] = {}  # by name in lower case; also the materialized ones that are not populated
     blocks: frozenset[int] = frozenset()  # other transactions that create or drop a schema
 
     def existing_schemas(self, path: Iterable[str]) -> list[str]:
@@ -111,16 +112,17 @@ class NameDirectory(Struct, frozen=True):
 def name_directory(tables: Iterable[Table], database: str, is_complete: bool = False) -> NameDirectory:
     """is_complete: it has the names even without schemas, for a search path that lacks public."""
     own = [table for table in tables if table.database == database and not table.is_dropped]
+    views = {table.name.lower(): table for table in own if table.kind == VIEW or not table.is_populated}
     if not (schemas := frozenset(table.name[:-1] for table in own if table.kind == SCHEMA)) and not is_complete:
-        return NameDirectory()
+        return NameDirectory(views=views)
     relations = [table.name for table in own if table.kind != ENUM]
     relations += [sequence.name for sequence in column_sequences(own)]
     relations += [name_in_schema(table.schema, name) for table in own for name in table.index_names]
     types = (table.name for table in own if table.kind == ENUM)
-    return NameDirectory(schemas, frozenset(map(str.lower, relations)), frozenset(map(str.lower, types)))
+    return NameDirectory(schemas, frozenset(map(str.lower, relations)), frozenset(map(str.lower, types)), views)
 
 
 def name_directories(tables: Collection[Table]) -> dict[str, NameDirectory]:
     """Those that are not empty, by database."""
-    databases = {table.database for table in tables if table.kind == SCHEMA}
+    databases = {table.database for table in tables if table.kind == SCHEMA or table.query}
     return {database: name_directory(tables, database) for database in databases}

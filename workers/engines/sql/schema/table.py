@@ -20,6 +20,8 @@ Command = tuple[bytes, ...]
 ROW_TYPES = {"hash": 3, "json": 9}  # type numbers from csrc/store/store.h
 SERIES = "series"
 SEQUENCE, ENUM = "sequence", "type"  # kinds without rows, whose one column holds the options or the labels
+VIEW = "view"  # a kind without rows
+MATERIALIZED = "materialized view"  # the name for an owned table with a query
 DATABASE, SCHEMA = "database", "schema"  # kinds without rows or columns: namespaces.py
 CASCADE, SET_NULL, SET_DEFAULT = "CASCADE", "SET NULL", "SET DEFAULT"  # the actions of a foreign key
 SAMPLE = ("ts", "value")  # the columns after `key` in a series table
@@ -202,7 +204,7 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
 
     name: str
     number: int
-    kind: str  # hash, json, SERIES, SEQUENCE, ENUM, DATABASE or SCHEMA
+    kind: str  # hash, json, SERIES, SEQUENCE, ENUM, VIEW, DATABASE or SCHEMA
     prefix: str
     columns: list[Column]
     zoned: bool = False  # never stored: a session outside UTC sees a sample's time as timestamptz
@@ -222,6 +224,11 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
     recorded_indexes: list[RecordedIndex] = []
     database: str = ""  # empty for the main one
     schema: str = ""  # empty for public; otherwise `name` begins with it
+    # These are the fields of views, also of materialized ones.
+    query: str = ""  # with resolved schemas
+    uses: list[str] = []  # the names of the definitions in the query
+    owner: str = ""  # the user whose rights a view's query has; empty for those of its reader
+    is_populated: bool = True
 
     @cached_property
     def catalog_name(self) -> str:
@@ -253,12 +260,12 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
 
     @property
     def is_table(self) -> bool:
-        return self.kind not in (SEQUENCE, ENUM, DATABASE, SCHEMA)
+        return self.kind not in (SEQUENCE, ENUM, VIEW, DATABASE, SCHEMA)
 
     @property
     def object_kind_name(self) -> str:
         """The object's kind in SQL, such as table, sequence or type."""
-        return "table" if self.is_table else self.kind
+        return self.kind if not self.is_table else MATERIALIZED if self.query else "table"
 
     @property
     def unvalidated_constraints(self) -> list[str]:

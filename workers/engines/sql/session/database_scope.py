@@ -29,6 +29,7 @@ class DatabaseScope:
         self._whole, self._database = whole, database
         self._prefix = catalog_name(database, "")
         self.connections = whole.connections
+        self.owners = dict[str, bytes]()  # by name: whose rights the running statement's views read that table with
 
     def _catalog_names(self, names: frozenset[str] | None) -> frozenset[str] | None:
         return frozenset(self._prefix.lower() + name for name in names) if names and self._prefix else names
@@ -46,6 +47,19 @@ class DatabaseScope:
         return structs.replace(found, tables=own, hidden=hidden)
 
     async def visible_tables(self, user: bytes, names: frozenset[str] | None, block: int) -> Visible:
+        found = self._own_part(await self._whole.visible_tables(user, self._catalog_names(names), block))
+        if not (found.hidden and names and self.owners):
+            return found
+        tables, hidden = [*found.tables], list[str]()
+        for name in found.hidden:
+            owner = self.owners.get(name.lower())
+            lent = (await self.readable_by(owner, frozenset([name.lower()]), block)).tables if owner else []
+            tables += lent
+            hidden += [name] * (not lent)
+        return structs.replace(found, tables=tables, hidden=hidden)
+
+    async def readable_by(self, user: bytes, names: frozenset[str], block: int) -> Visible:
+        """Only by the user's own rights."""
         return self._own_part(await self._whole.visible_tables(user, self._catalog_names(names), block))
 
     async def may_write(self, asked: MayWrite) -> Visible:

@@ -17,7 +17,7 @@ from workers.engines.sql.ddl.schema_changes import SchemaChanger
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
-from workers.engines.sql.parse import databases, dml, owned_ddl, postgres
+from workers.engines.sql.parse import databases, dml, owned_ddl, postgres, view_statements
 from workers.engines.sql.parse.effect_calls import effect_query
 from workers.engines.sql.parse.kinds import Kind, classify, executed_statement
 from workers.engines.sql.parse.locking import has_locking_clause
@@ -33,7 +33,7 @@ from workers.engines.sql.session.definitions import Definitions
 from workers.engines.sql.session.effects import SessionEffects
 from workers.engines.sql.session.known_settings import NEUTRAL_VALUES, WITHOUT_EFFECT, is_neutral
 from workers.engines.sql.session.large_writes import LargeWrites
-from workers.engines.sql.session.names import resolve_names
+from workers.engines.sql.session.names import resolve_names, resolve_schemas
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import (
     CommitMode,
@@ -42,6 +42,7 @@ from workers.engines.sql.session.state import (
     SnapshotUse,
     StatementResult,
 )
+from workers.engines.sql.session.views import ViewStatements
 from workers.engines.sql.session.with_writes import WithWrites
 from workers.engines.sql.session.writes import Writes
 from workers.engines.sql.statement_counts import UNVERIFIED
@@ -62,9 +63,8 @@ TRANSACTIONS = {  # command tags; the caller tracks the transaction and sets the
 UNKNOWN_NAME = ("42703", "42P01", "42704")
 PAUSE_POLL_S = 0.05
 OWN_SESSION = "each SQL command has its own session: use the PostgreSQL port"
-MODIFIERS = ("OR", "REPLACE", "TEMP", "TEMPORARY", "RECURSIVE", "MATERIALIZED", "CONSTRAINT", "EVENT")
+MODIFIERS = ("OR", "REPLACE", "TEMP", "TEMPORARY", "CONSTRAINT", "EVENT")
 MISSING = dict.fromkeys(("TRIGGER", "RULE", "PROCEDURE", "FUNCTION"), "put the logic into the application")
-MISSING |= {"VIEW": "use WITH in the query"}
 MISSING |= {"EXTENSION": "gen_random_uuid() needs none"}
 T = TypeVar("T")
 
@@ -88,6 +88,7 @@ class Session(SessionState):
         self._large_writes = LargeWrites(self, self._queries, self._writes, self._definitions)
         self._databases = Databases(self, self._change_database)
         self.effects = SessionEffects(self, self._writes, self._definitions)
+        self._views = ViewStatements(self, self._definitions, self)
         self.commit = self.effects.commit
 
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
@@ -119,15 +120,38 @@ class Session(SessionState):
         except TableClaimedError:
             return None
 
-    async def resolve_text(self, text: str) -> str:
+    async def resolve_text(self, text: str, expands_views: bool = True) -> str:
         """Returns a statement with the names by which `tables` lists its objects. Raises SqlError."""
-        resolving = partial(resolve_names, self, postgres.parse(text))
+        resolving = partial(resolve_names if expands_views else resolve_schemas, self, postgres.parse(text))
         return (await self._definitions.retry_after_concurrent_ddl(resolving)).text
 
     async def resolve_table_name(self, text: str) -> str:
         """Takes a name as a statement has it. Raises SqlError."""
         resolved = postgres.parse(await self.resolve_text(f"TRUNCATE {text}"))
         return postgres.spelled_table_name(resolved.fields["relations"][0]["RangeVar"])
+
+    async def describe_resolved(self, statement: postgres.Statement) -> pa.Schema | None:
+        expanded = await resolve_names(self, statement, has_schemas_resolved=True, reads_rows=False)
+        return await self._describe(expanded.text)
+
+    async def run_resolved(self, statement: postgres.Statement) -> StatementResult:
+        async def run() -> StatementResult:
+            return await self._dispatch_statement(await resolve_names(self, statement, has_schemas_resolved=True), ())
+
+        return await self._definitions.retry_after_concurrent_ddl(run)
+
+    async def as_one_transaction(self, work: Callable[[], Awaitable[StatementResult]]) -> StatementResult:
+        """Runs a statement that consists of several. Outside a block, it commits them together. Raises SqlError."""
+        if self.mode is not CommitMode.AT_ONCE:
+            return await work()
+        self.mode, self.transaction.outlasts_statement = CommitMode.DEFERRED, True
+        try:
+            result = await work()
+            await self.commit()
+            return result
+        finally:
+            self.mode = CommitMode.AT_ONCE
+            await self._definitions.roll_back()
 
     async def wait_while_paused(self, text: str, holds_reads: bool = True) -> None:
         """Returns when CLIENT PAUSE lets the statement begin. The node's deadline does not apply. Raises SqlError."""
@@ -219,6 +243,12 @@ class Session(SessionState):
             return StatementResult(accepted[0], None, notice=accepted[1])
         _refuse_missing_features(statement)
         return await self._definitions.run_table_statement(statement.verb, statement.text)
+
+    async def _define_by_query(self, request: Request) -> StatementResult:
+        return await self._views.create(view_statements.parse(request.statement))
+
+    async def _refresh_view(self, request: Request) -> StatementResult:
+        return await self._views.refresh(request.statement.fields)
 
     async def _create_database(self, request: Request) -> StatementResult:
         return await self._databases.create(databases.parse_create(request.statement.fields))
@@ -457,6 +487,8 @@ HANDLERS: dict[Kind, Callable[[Session, Request], Awaitable[StatementResult]]] =
     Kind.OTHER_DEFINITION: Session._run_table_statement,
     Kind.CREATE_DATABASE: Session._create_database,
     Kind.DROP_DATABASE: Session._drop_database,
+    Kind.DEFINITION_BY_QUERY: Session._define_by_query,
+    Kind.REFRESH: Session._refresh_view,
     Kind.CHECK: Session._run_table_statement,
     Kind.MAINTENANCE: Session._run_maintenance,
     Kind.LOCK: Session._run_lock,
@@ -479,7 +511,7 @@ def _selected(rows: pa.Table) -> StatementResult:
 
 def _refuse_missing_features(statement: postgres.Statement) -> None:
     verb = statement.verb
-    kind = {"CALL": "PROCEDURE", "REFRESH": "VIEW"}.get(verb, "")
+    kind = "PROCEDURE" if verb == "CALL" else ""
     if verb in ("CREATE", "DROP", "ALTER"):
         kind = next((one.text.upper() for one in statement.tokens[1:] if one.text.upper() not in MODIFIERS), "")
     if kind in MISSING:

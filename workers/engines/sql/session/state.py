@@ -152,10 +152,16 @@ class SessionState:
             self.transaction, node.fences, self.visible_tables, self._require_sequence_access
         )
         self.cancelled = False
+        self.refreshed_view = ""  # the materialized view that the running statement may write, in lower case
 
     @property
     def timeout_s(self) -> float:
         return min(self.timeout_ms or self.timeout_max_ms, STREAM_LIFE_MS) / 1000
+
+    def use_postgres_dialect(self) -> None:
+        """A view means the same on both ports. The session of the SQL command ends with its statement."""
+        if not self.dialect.postgres:
+            self.dialect = structs.replace(self.dialect, postgres=True)
 
     def check_cancelled(self) -> None:
         if self.cancelled:
@@ -228,6 +234,8 @@ class SessionState:
             raise SqlError("42P01", f'relation "{name}" does not exist')
         if not (table := visible.tables[0]).is_table and needs_rows:
             raise SqlError("42809", f'"{name}" is a {table.object_kind_name}, not a table')
+        if table.query and verbs and needs_rows and name != self.refreshed_view:
+            raise SqlError("42809", f'cannot change materialized view "{name}"')
         if table.kind == SERIES:
             raise SqlError("0A000", "SQL cannot write to a table of time series", "use TS.ADD")
         return table
