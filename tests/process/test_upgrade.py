@@ -14,13 +14,14 @@ from nodedb_node.native.store import supports_large_pages
 from tests.old_data import unpack
 from tests.process.cluster import Mixed
 from tests.process.edited_program import version
-from tests.process.node import BUSY_MACHINE, PATIENT, Node, wait_for
+from tests.process.node import BUSY_MACHINE, PATIENT, Node, retried, wait_for
 from tools.support.cluster import Failed, down, run_verb
 from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 LEVEL = levels.OWN - 1  # of the older version
+BUSY = "UNKNOWN|DEADLINE|OVERLOAD|try again|timeout"
 
 
 def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open_till_then(tmp_path: Path) -> None:
@@ -36,6 +37,10 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
     def append() -> object:
         with redis.Redis(port=cluster.port(1)) as one:
             return one.append("key", "x")
+
+    def push_by_sql() -> object:
+        with redis.Redis(port=cluster.port(1)) as one:
+            return retried(lambda: one.execute_command("SQL", "SELECT redis_call('SADD', 'jobs', 1)"), BUSY)
 
     def status() -> str:
         return run_verb("node", "list", *first)
@@ -59,9 +64,12 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
         wait_for(lambda: "every node is upgraded" in status(), "all to tell so")
         with pytest.raises(redis.ResponseError, match="upgrade finish"):
             append()
+        with pytest.raises(redis.ResponseError, match="until the cluster's upgrade is finished"):
+            push_by_sql()
         assert "the upgrade is finished" in run_verb("upgrade", "finish", *first)
         wait_for(lambda: cluster.document(3).level == LEVEL + 1, "every node to know")
         assert append() == 1 and "upgrade" not in status()
+        assert push_by_sql()
 
         with pytest.raises(Failed, match="the cluster's upgrade to a newer version was finished"):
             cluster.restart(3, old)
