@@ -127,7 +127,8 @@ def test_packages_import_only_lower_ones() -> None:
 
 # The same for workers/engines/sql/. Its other modules stand above all of these.
 SQL_FLOORS = ["once", "reversible", "deadlines", "errors", "schema", "parse", "locks", "wire", "values", "database"]
-SQL_FLOORS += ["rewrite", "plan", "memory", "run", "txn", "read", "write", "ddl", "session", "pgwire"]
+SQL_FLOORS += ["statement_counts", "rewrite", "plan", "memory", "run", "txn", "read", "write", "ddl", "session"]
+SQL_FLOORS += ["pgwire"]
 
 
 def test_the_stages_of_sql_import_only_lower_ones() -> None:

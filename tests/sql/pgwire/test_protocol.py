@@ -97,8 +97,8 @@ def test_rows_are_fetched_in_pieces() -> None:
 
 def test_parameters_have_the_types_that_the_client_gives() -> None:
     talk = Talk().come()
-    talk.say(parse("select '$1', $1, $2", oids=(23, 0)), bind(b"\0\0\0\7", b"x", binary=1), execute(), SYNC)
-    assert talk.asked[-1] == RunStatement("select '$1', CAST($1 AS INTEGER), $2", ["7", "x"], 0)
+    talk.say(parse("select '$1', $1, $2", oids=(23, 0)), bind(b"\0\0\0\7", bytes(8), binary=1), execute(), SYNC)
+    assert talk.asked[-1] == RunStatement("select '$1', CAST($1 AS INTEGER), CAST($2 AS BIGINT)", ["7", "0"], 0)
 
 
 def test_a_transaction_that_failed_takes_nothing_but_its_end() -> None:
