@@ -125,6 +125,7 @@ def test_the_table_has_every_name_that_both_know(witness, cursor):
 
 
 def test_duckdb_is_not_asked_again_for_other_values(cursor, monkeypatch):
+    monkeypatch.setattr(binder, "_answers", {})  # a full cache would be emptied
     text = "sum(n * {0}.5) / {0} + length('{0}') FROM (VALUES ({0})) v (n) WHERE n + {0} IN (4, 6)"
     assert of_node(cursor, [text.format(2)])[0][0] == 1700
     monkeypatch.setattr(binder, "print_query", None)

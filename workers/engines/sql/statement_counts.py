@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import mmap
 
-from workers.engines.sql.wire import Way
+from workers.engines.sql.wire import UNVERIFIED
 
 OFFSET = 64  # in the page of rights_cache.py and client_pause.py
-UNVERIFIED = len(Way)  # the place of the counter for statements with unverified operations
 
 
 def map_statement_counts(fd: int) -> memoryview:

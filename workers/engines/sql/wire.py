@@ -33,6 +33,9 @@ class Way(IntEnum):
     SCAN = 2
 
 
+UNVERIFIED = len(Way)  # the place of the counter for statements with unverified operations
+
+
 # ---- from the worker ----
 
 

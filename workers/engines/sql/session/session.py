@@ -45,13 +45,12 @@ from workers.engines.sql.session.state import (
 from workers.engines.sql.session.views import ViewStatements
 from workers.engines.sql.session.with_writes import WithWrites
 from workers.engines.sql.session.writes import Writes
-from workers.engines.sql.statement_counts import UNVERIFIED
 from workers.engines.sql.txn.transaction import Isolation, StatementStep
 from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.values.result_types import DEFINITION
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
-from workers.engines.sql.wire import Denied, Way
+from workers.engines.sql.wire import UNVERIFIED, Denied, Way
 from workers.engines.sql.write.constraints import validate_set_constraints
 from workers.engines.sql.write.writes import QueryScope
 from workers.sidecar.link import Refused
