@@ -31,6 +31,22 @@ unix_socket_dir =
 auth_type = any
 default_pool_size = 1
 """
+OWN = "JOIN pg_class c ON c.oid = {} WHERE relnamespace = 2200"
+CATALOG = {  # each row begins with its name
+    "pg_class": "SELECT relname, * FROM pg_class WHERE relnamespace = 2200",
+    "pg_attribute": f"SELECT relname || attnum, a.* FROM pg_attribute a {OWN.format('attrelid')} "
+    "AND relkind = 'r' AND attnum > 0",
+    "pg_index": f"SELECT relname, i.* FROM pg_index i {OWN.format('indexrelid')}",
+    "pg_constraint": "SELECT conname, * FROM pg_constraint WHERE connamespace = 2200",
+    "pg_type": "SELECT typname, * FROM pg_type WHERE typname IN ('int4', 'date', 'text', '_text', 'numeric', 'mood')",
+}
+OBJECT_IDS = "oid attrelid atttypid indexrelid indrelid conrelid conindid confrelid"
+# These differ in some rows. Most describe PostgreSQL's storage, statistics, operators and internal functions.
+UNFILLED = """reltype relfilenode reltoastrelid relispopulated relfrozenxid relminmxid relpartbound relpages reltuples
+relreplident relnatts attcacheoff attalign attstorage attlen attbyval attcollation indcollation indclass confupdtype
+confdeltype confmatchtype conbin connoinherit conpfeqop conppeqop conffeqop typsubscript typreceive typsend typmodin
+typmodout typanalyze typalign typcollation typdefaultbin typdefault typbyval typinput typoutput typstorage
+typispreferred typarray"""
 REFUSED = {"sequelize": {"find or create": "functions are not supported"}}
 
 
@@ -113,6 +129,24 @@ def compare_steps(name: str, argv: list[object], variables: dict[str, Path], por
         assert message in found.pop(step)
         del wanted[step]
     assert found == wanted
+
+
+def test_the_catalog_lacks_only_what_these_programs_do_without(ports: tuple[int, int]) -> None:
+    def cells(port: int) -> dict[tuple[str, bytes | None, str], bytes | None]:
+        with psycopg.connect(host="127.0.0.1", port=port, user="test", dbname="postgres", autocommit=True) as client:
+            client.execute((PROGRAMS / "dumped.sql").read_bytes())
+            results = {table: client.pgconn.exec_(query.encode()) for table, query in CATALOG.items()}
+        assert all(result.ntuples for result in results.values())
+        return {
+            (table, result.get_value(row, 0), result.fname(column).decode()): result.get_value(row, column)
+            for table, result in results.items()
+            for row in range(result.ntuples)
+            for column in range(1, result.nfields)
+        }
+
+    wanted, found = map(cells, ports)
+    differing = {key[2] for key, value in wanted.items() if found.get(key, b"missing") != value}
+    assert differing - {*OBJECT_IDS.split(), *UNFILLED.split()} == set()
 
 
 def test_a_dump_goes_from_postgresql_to_a_node_and_back(ports: tuple[int, int], tmp_path: Path) -> None:

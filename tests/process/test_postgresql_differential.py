@@ -267,6 +267,8 @@ def test_what_would_have_another_meaning_is_refused(servers: list[str]) -> None:
             "regexp_matches(s, 'y') FROM a",
             "regexp_matches('a', 'a')",
             "to_char(d, 'DDth') FROM a",
+            "to_char(z, 'T' || 'Z') FROM a",
+            "X'1F' FROM a",
         ):
             assert outcome(node, f"SELECT {text}") == "error 0A", text
 
@@ -417,11 +419,11 @@ def test_a_locking_query_in_autocommit_waits_only_for_the_rows_that_it_returns(s
             assert found == ["error 55", [["2"]], []]
 
 
-def test_a_cast_to_an_array_of_limited_texts_is_refused(servers: list[str]) -> None:
-    with psycopg.connect(servers[1], autocommit=True) as client:
-        with pytest.raises(psycopg.errors.FeatureNotSupported):
-            client.execute("SELECT '{abc}'::varchar(2)[]")
-        assert client.execute("SELECT 'abc'::varchar(2)").fetchall() == [("ab",)]
+def test_a_time_with_a_zone_has_its_type_in_both_formats(servers: list[str]) -> None:
+    text = "SELECT '10:20:30.5+02'::timetz, '00:00:00-11:30'::timetz, NULL::timetz FROM a WHERE n = 7"
+    with psycopg.connect(servers[0]) as real, psycopg.connect(servers[1]) as node:
+        for binary in (False, True):
+            assert repr(node.execute(text, binary=binary).fetchall()) == repr(real.execute(text).fetchall())
 
 
 def test_an_aggregate_belongs_to_the_query_of_its_columns_or_is_refused(servers: list[str]) -> None:

@@ -33,15 +33,10 @@ FURTHER_NAMES = {
     "percentile_disc",
     *(f"{kind}_{name}" for kind in ("json", "jsonb") for name in SETS),
 }
-STATISTICS = r"\b(stddev|var|corr|covar|regr)\w*\("
 # The calls that may differ, and the words with which the manual's table of differences says so.
 DIFFERENCES = {
-    rf"{STATISTICS}.*'(NaN|-?Infinity)'": "Statistical aggregates of `NaN` or `Infinity` may differ",
     r"\b(stddev|var)\w*\(.*::(int|numeric)": "`stddev`, a power with a fraction as its exponent, and a constant",
     r"^extract\('julian'": "and `extract(julian …)` six",
-    r"\b(min|max)\(.*::bpchar": "Trailing spaces count in `min` and `max` of `bpchar`",
-    r"::timetz": "A selected `timetz` has the type `time` and lacks its offset",
-    r"::bit varying >> '-1'": "shifts of a bit string by a negative count, follow DuckDB",
     r"::int2 <<": "`<<` on a `smallint` gives an `integer`",
 }
 FAULT_OF_POSTGRESQL = re.compile(r"^right\(.*'-2147483648'")  # it overflows when it negates the count

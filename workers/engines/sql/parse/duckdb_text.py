@@ -129,6 +129,9 @@ def _respell_type(statement: Statement, kind: Tree) -> Iterator[Edit]:
         last = at + (first_word == "NATIONAL")
         size = "(1)" * ("typmods" in kind and word(last + 1) != "(")
         yield Edit(tokens[at].start, tokens[last].end, f' "bpchar"{size} ')
+    elif first_word == "BIT" and "typmods" in kind and word(at - 1) in ("::", "AS"):
+        last = at + (name == "varbit")
+        yield Edit(tokens[at].start, tokens[last].end, f' "{name}"{"(1)" * (word(last + 1) != "(")} ')
     elif first_word == "INTERVAL" and "typmods" in kind and word(at - 1) in ("::", "AS"):
         modifiers = [str(constant_kind_and_text(one)[1]) for one in find_nodes(kind, "A_Const")]
         yield _respell_interval(statement, at, modifiers)

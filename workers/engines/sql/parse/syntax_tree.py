@@ -141,6 +141,12 @@ def renamed_call(call: Node, name: str) -> Node:
     return found
 
 
+def rename_type(kind: Node, name: str) -> None:
+    """Makes the type of a cast another one, which has no modifiers."""
+    kind |= {"type_name": name, "children": []}
+    kind.pop("qualified_name", None)
+
+
 def replace_node(node: Node, other: Node) -> None:
     """Replaces a node in place, and keeps its alias. The other may contain a copy of it, but not the node itself."""
     other = other | {"alias": node.get("alias", "")}

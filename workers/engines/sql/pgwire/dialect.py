@@ -30,7 +30,7 @@ SESSION_FUNCTIONS = {"version", "current_setting", "current_schema", "current_da
 SESSION_FUNCTIONS |= {"pg_blocking_pids"}
 SESSION_VIEWS = {"pg_stat_activity", "pg_stat_database"}
 SCALAR_SOURCES = {"string_to_array", *(name for name, gives_rows in FUNCTIONS.items() if not gives_rows)}
-TYPES = {"oid": "uinteger", "name": "text", "char": "text", "xid": "text"}
+TYPES = {"oid": "uinteger", "name": "name", "char": "text", "xid": "text"}
 NAME_OF = {"regclass": "class_name", "regtype": "type_name", "regnamespace": "namespace_name"}
 VARIABLES = dict.fromkeys(("current_user", "session_user", "current_role", "user"), "user")
 VARIABLES |= {"current_catalog": "database"}
@@ -249,8 +249,6 @@ def _rewrite_cast(cast: Tree, is_shown: bool) -> Tree | None:
         return _object_lookup_node(kind, cast["arg"], is_shown)
     if kind.startswith(("regproc", "regoper", "regrole", "regconfig", "regcollation", "regdictionary", *NAME_OF)):
         return dict(cast["arg"])
-    if kind == "varchar" and "typmods" in target and "arrayBounds" in target:
-        raise SqlError("0A000", "a cast to varchar(n)[] is not supported", "cast to text[]")
     if "arrayBounds" not in target and (constant := cast["arg"].get("A_Const", {}).get("sval")) is not None:
         _check_constant(constant.get("sval", ""), kind)
     if kind in (*TYPES, "text", "json", "jsonb", "date", "uuid", "bytea"):  # the printer would keep their schema

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import duckdb
 import msgspec
 import pyarrow as pa
+from msgspec import structs
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import walk_nodes
@@ -34,7 +35,6 @@ from workers.engines.sql.parse.syntax_tree import (
 from workers.engines.sql.rewrite.signatures import common_type
 from workers.engines.sql.rewrite.sql_type import (
     BOOLEAN,
-    INET,
     JSON,
     JSONB,
     TEXT,
@@ -59,7 +59,6 @@ UNNAMED = "?column?"
 ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
 PICKING = ("lag", "lead", "first_value", "last_value", "nth_value", "nullif")  # they give their first argument
 ORDERED_SETS = {"mode": 0, "quantile_disc": 1}  # with so many arguments, they give one of the values of WITHIN GROUP
-ADDRESS_ARRAY_CALLS = {"unnest": (INET.array, INET), "array_agg": (INET, INET.array)}  # duckdb would give texts
 PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
 STAR_OPTIONS = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list", "columns", "expr")
 Columns = tuple[tuple[str, SqlType], ...]  # names and types; empty if they cannot be found
@@ -104,6 +103,12 @@ def cast_to(value: Node, kind: SqlType) -> Node:
 
 def is_varchar(value: Node) -> bool:
     return value.get(TYPE_TITLE) == VARCHAR.title
+
+
+def inherited_title(values: Iterable[Node]) -> dict[str, str]:
+    """The field for an expression that gives one of these bound values. The first with a type makes it a varchar."""
+    first = next((value for value in values if value.get(BOUND, UNTYPED) != UNTYPED), {})
+    return {TYPE_TITLE: VARCHAR.title} if is_varchar(first) else {}
 
 
 def alternatives(node: Node) -> list[Node]:
@@ -233,7 +238,8 @@ class Binder:
     def function_columns(self, source: Node) -> Columns:
         kinds = {*map(self.type_of, child_expressions(call := source["function"]))}
         found = self._ask(select_all(source | {"function": self._on_stand_ins(call)}))
-        declared = {JSON: JSONB} if JSONB.array in kinds else {TEXT: INET} if kinds == {INET.array} else {}
+        declared = {kind.element.in_duckdb: kind.element for kind in kinds if kind.dimensions and len(kinds) == 1}
+        declared |= {JSON: JSONB} if JSONB.array in kinds else {}
         return tuple((name, declared.get(kind, kind)) for name, kind in found)
 
     def selected_columns(self, items: list[Node], relations: Sequence[Relation]) -> Columns:
@@ -273,6 +279,8 @@ class Binder:
         fields = [_stand_in(kind or TEXT, column) for column, kind in row.columns] if row else []
         whole = build_select([column_ref_node(name)], subquery_node(build_select(fields)) | {"alias": name})
         node[BOUND] = _as_row(_first_type(self._ask(whole))) if row else UNRESOLVED
+        if row and node[BOUND] and (declared := [one for one in row.columns if one[1] != one[1].in_duckdb]):
+            node[BOUND] = structs.replace(node[BOUND], declared=tuple(declared))
         if row:
             node[RELATION] = row.number
         return row
@@ -323,15 +331,18 @@ class Binder:
             return self.common_type(map(self.type_of, values)).or_text
         if (picked := picked_value(node)) and (kind := self.type_of(picked)) != kind.in_duckdb:
             return kind
-        if node.get("function_name") in ADDRESS_ARRAY_CALLS and node["arguments"]:
-            operand, result = ADDRESS_ARRAY_CALLS[node["function_name"]]
-            if self.type_of(node["arguments"][0]["expression"]) == operand:
-                return result
+        if node.get("function_name") in ("unnest", "array_agg") and len(node["arguments"]) == 1:
+            kind = self.type_of(node["arguments"][0]["expression"])
+            if kind != kind.in_duckdb:  # duckdb would give texts
+                return kind.element if node["function_name"] == "unnest" else kind.array
         node = _over_all_rows(node)
         kinds = {self.type_of(one) for one in child_expressions(node) if one["class"] not in ("LAMBDA", "STAR")}
         kind = UNRESOLVED if UNRESOLVED in kinds else self._ask_type(self._on_stand_ins(node))
-        if _as_row(kind).element in kinds:
-            return _as_row(kind)
+        for own in kinds:
+            if _as_row(kind).element == structs.replace(own, declared=()):
+                return structs.replace(_as_row(kind), declared=own.declared)
+            if own.declared and (_as_row(kind).base, kind.modifiers) == (own.base, own.modifiers):
+                return structs.replace(own, bounds=kind.bounds)
         return kind.with_base(JSONB.base) if kind.element == JSON and kinds & {JSONB, JSONB.array} else kind
 
     def _on_stand_ins(self, node: Node) -> Node:

@@ -19,6 +19,8 @@ from workers.engines.sql.parse.syntax_tree import (
     inspect_constant,
     integer_node,
     is_string_constant,
+    rename_type,
+    renamed_call,
     replace_node,
     string_node,
 )
@@ -39,7 +41,7 @@ from workers.engines.sql.rewrite.numeric_semantics import (
 )
 from workers.engines.sql.rewrite.ordering import first_extreme
 from workers.engines.sql.rewrite.padding import pad_mixed_value
-from workers.engines.sql.rewrite.rules import RULES, search_by_pattern
+from workers.engines.sql.rewrite.rules import RULES, search_by_pattern, search_for_longest
 from workers.engines.sql.rewrite.signatures import (
     FAMILY_TYPES,
     PATTERNS,
@@ -54,6 +56,7 @@ from workers.engines.sql.rewrite.sql_type import (
     BPCHAR,
     DOUBLE,
     INET,
+    INTEGER,
     JSON,
     JSONB,
     REAL,
@@ -72,6 +75,12 @@ from workers.engines.sql.values.types import VARCHAR, type_named
 CHARS_MAX = 10 << 20  # of char(n), as in PostgreSQL
 TRIMMED = "trimmed"  # the field that marks a cast to char(n), whose value lacks trailing spaces as a column's does
 CLOCK_TYPES = (Family.TIME, Family.TIMESTAMP, Family.TIMESTAMPTZ)
+BIT = SqlType("BIT")
+CUT_TYPES = dict.fromkeys(("varchar", "bpchar", "char"), "left(x, {})") | {"name": "cut_name(x)"}
+CUT_TYPES |= {"bit": "rpad(x::BIT::VARCHAR, {}, '0')", "varbit": "left(x::BIT::VARCHAR, {})"}
+BITS_OF_INTEGER = "right(lpad(x::BIT::VARCHAR, 128 + {0}, (x < 0)::INTEGER::VARCHAR), {0})"
+SHIFTS = {"<<": "CASE WHEN y < 0 THEN x >> -y ELSE x << y END", ">>": "CASE WHEN y < 0 THEN x << -y ELSE x >> y END"}
+COMPARES_ELEMENTS = ("&&", "@>", "<@", "array_position")
 POWERS = ("^", "pow", "power")
 IGNORES_DIMENSIONS = ("&&", "@>", "<@", "array_to_string", "unnest")  # they see only the innermost elements
 MATCHES = re.compile(r"!?~~.*|regexp_like|similar_to")
@@ -195,6 +204,8 @@ class CallRewriter:
             self.note_unverified(f"::{name}", [own])
         if is_string_constant(value) and not value.get("query_location_length"):  # as in timestamptz '…'
             value |= {field: node[field] for field in node.keys() & {"query_location"}}
+        if cut := self._cast_with_length(node, name, element):
+            return cut
         if name in ("decimal", "numeric") and element is target and not node["try_cast"]:
             if cast := self._cast_keeping_digits(value, target):
                 return cast
@@ -229,6 +240,39 @@ class CallRewriter:
         if name == "varchar" and element is target and target["children"]:
             node = function_call_node("left", node, target["children"][0]) | {BOUND: kind}
         return node | {TYPE_TITLE: VARCHAR.title} if name == "varchar" else node
+
+    def _cast_with_length(self, cast: Node, name: str, element: Node) -> Node | None:
+        """A cast to a bit string, to name, to "char" or to an array of texts, whose length duckdb would ignore."""
+        value, is_array = cast["child"], element is not cast["type_expr"]
+        given = "".join(one.get("literal", {}).get("text", "") for one in element["children"])
+        length = given or ("1" if name in ("char", "name") else "")
+        if name not in CUT_TYPES or not length.isdecimal():
+            return None
+        if not 0 < int(length) <= CHARS_MAX:
+            raise SqlError("22023", f"the length of {name} must be between 1 and {CHARS_MAX}")
+        if name in ("bit", "varbit"):
+            template = BITS_OF_INTEGER if self._type_of(value).family is Family.INTEGER else CUT_TYPES[name]
+            return cast_to(expand(template.format(length), [value]), BIT)
+        if not is_array and name in ("varchar", "bpchar"):
+            return None
+        rename_type(element, "VARCHAR")
+        whole, cut = self.rewrite_cast(cast), CUT_TYPES[name].format(length)
+        if not is_array:
+            return fill_template(cut, x=whole) | {BOUND: TEXT}
+        for depth in range(self._type_of(whole).dimensions, 0, -1):
+            cut = f"list_transform({'x' if depth > 1 else 'y'}, lambda x: {cut})"
+        return fill_template(cut, y=whole) | {BOUND: self._type_of(whole)}
+
+    def trim_elements(self, values: Sequence[Node]) -> None:
+        """Takes the operands of a comparison. If one is an array of char(n), trailing spaces do not count."""
+        if not any(kind.is_padded and kind.dimensions == 1 for kind in map(self._type_of, values)):
+            return
+        for value in values:
+            if (kind := self._type_of(value)).dimensions == 1 and kind.element.family is Family.TEXT:
+                trimmed = fill_template("list_transform(x, lambda one: rtrim(one, ' '))", x=dict(value))
+                replace_node(value, trimmed | {BOUND: TEXT.array})
+            elif kind.or_text.family is Family.TEXT:
+                replace_node(value, fill_template("rtrim(x, ' ')", x=dict(value)) | {BOUND: TEXT})
 
     def _cast_keeping_digits(self, value: Node, numeric: Node) -> Node | None:
         """A cast to a numeric, if it needs more than duckdb's."""
@@ -288,7 +332,7 @@ class CallRewriter:
         if not is_implied and is_unverified(name, kinds, bool(found)):
             self.note_unverified("/" if name == "//" else name, kinds)
         if not found:
-            return node
+            return self._shift_bits(node, name, arguments) if name in SHIFTS and kinds[0] == BIT else node
         signature, families = found
         flags = [one for one, family in zip(arguments, families, strict=True) if family == "flags"]
         for one, family in zip(arguments, families, strict=True):
@@ -298,14 +342,22 @@ class CallRewriter:
                 replace_node(one, self._translate(dict(one), family, flags))
             elif family not in ("any", "same", "flags"):
                 replace_node(one, self.convert(dict(one), family, known))
+        if name in COMPARES_ELEMENTS:
+            self.trim_elements(arguments[:2])
         if "same" in families and INET in kinds:
             raise SqlError("0A000", f"{name}(inet) is not supported", "use ORDER BY")
         if "same" in families:
             kind = self.unify(arguments).or_text
-            return (self._extreme(name, arguments, kind) or node) | {BOUND: kind}
+            return (self._extreme(node, name, arguments, kind) or node) | {BOUND: kind}
         return self._implement(signature, node, arguments)
 
-    def _extreme(self, name: str, values: list[Node], kind: SqlType) -> Node | None:
+    def _shift_bits(self, node: Node, name: str, arguments: list[Node]) -> Node:
+        return expand(SHIFTS[name], [arguments[0], cast_to(arguments[1], INTEGER)]) | {BOUND: BIT}
+
+    def _extreme(self, node: Node, name: str, values: list[Node], kind: SqlType) -> Node | None:
+        if kind == BPCHAR and name in ("min", "max") and len(values) == 1:
+            keyed = function_call_node(name, values[0], fill_template("rtrim(x, ' ')", x=values[0]))
+            return renamed_call(node, f"arg_{name}") | {"arguments": keyed["arguments"]}
         return first_extreme(name, values, kind)
 
     def _translate(self, pattern: Node, family: str, flags: list[Node]) -> Node:
@@ -358,10 +410,15 @@ class CallRewriter:
         self.read_literal(value, wanted)
         return value if wanted in (UNRESOLVED, TEXT) or self._type_of(value) != UNTYPED else cast_to(value, wanted)
 
+    def _search_for_longest(self, call: Call, signature: Signature) -> Node | None:
+        return search_for_longest(call, signature)
+
     def _implement(self, signature: Signature, node: Node, arguments: list[Node]) -> Node:
         name, _, kind, implementation = signature
         call = Call(name, node, arguments, [*map(self._type_of, arguments)], self)
         match implementation.split(" ", 1):
+            case _ if "regex" in signature.parameters and (longest := self._search_for_longest(call, signature)):
+                node, implementation = longest, "@longest"
             case ["@refused", advice]:
                 if all(call.kinds):
                     raise SqlError(

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 import duckdb
 import pyarrow as pa
 
-from workers.engines.sql.parse.syntax_tree import Node, arguments_of, replace_node
+from workers.engines.sql.parse.syntax_tree import Node, arguments_of, rename_type, replace_node
 from workers.engines.sql.rewrite import rules
 from workers.engines.sql.rewrite.binder import BOUND, Binder
 from workers.engines.sql.rewrite.bound_call import Call, expand
@@ -104,7 +104,21 @@ class FormerCallRewriter(CallRewriter):
     def _power(self, arguments: list[Node]) -> None:
         """All powers are floats."""
 
-    def _extreme(self, name: str, values: list[Node], kind: SqlType) -> None:
+    def _cast_with_length(self, cast: Node, name: str, element: Node) -> None:
+        """Nothing is cut."""
+        if name in ("bit", "varbit"):
+            rename_type(element, "BIT")
+
+    def _shift_bits(self, node: Node, name: str, arguments: list[Node]) -> Node:
+        return node
+
+    def trim_elements(self, values: Sequence[Node]) -> None:
+        """Trailing spaces count in arrays."""
+
+    def _search_for_longest(self, call: Call, signature: Signature) -> None:
+        """The first match counts."""
+
+    def _extreme(self, node: Node, name: str, values: list[Node], kind: SqlType) -> None:
         """greatest and least compare jsonb as text, and intervals field by field."""
 
     def _check_json_constant(self, value: Node) -> None:
@@ -160,6 +174,12 @@ class FormerRewriter(Rewriter):
             return call
         self.calls.restore_native_calls(arguments)
         return self.calls.rewrite_call(node, name, arguments)
+
+    def _keeps_offset(self, kind: SqlType) -> bool:
+        return False
+
+    def _declared_field(self, row: SqlType, name: str) -> Node:
+        return {}
 
     def _varchars_beside_char(self, operands: list[Node]) -> list[Node]:
         return []

@@ -23,12 +23,12 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
     without_casts,
 )
-from workers.engines.sql.rewrite import exact_digits, json_texts, json_values, patterns, wide_numerics
+from workers.engines.sql.rewrite import exact_digits, json_texts, json_values, longest_matches, patterns, wide_numerics
 from workers.engines.sql.rewrite.interval_fields import parse_with_fields
 from workers.engines.sql.rewrite.time_texts import respell_time, round_fraction
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
-from workers.engines.sql.schema.table import DIGITS_MAX
+from workers.engines.sql.schema.table import DIGITS_MAX, NAME_BYTES_MAX
 from workers.engines.sql.schema.times import divide_interval, parse_interval
 from workers.engines.sql.values.parameters import array_to_list, is_array_literal
 from workers.engines.sql.values.storing import column_values_as_text
@@ -55,6 +55,7 @@ CREATE MACRO divide_interval(x, y) AS text_operation('divide', [interval_text(x)
 CREATE MACRO field_text(x) AS CASE WHEN regexp_matches(x, '^$|[\s\v,()"\\]')
   THEN '"' || regexp_replace(x, '["\\]', '\0\0', 'g') || '"' ELSE coalesce(x, '') END;
 CREATE MACRO is_ascii(x) AS strlen(x) = length(x);
+CREATE MACRO cut_name(x) AS CASE WHEN strlen(x) > 63 THEN text_operation('name', [x]) ELSE x END;
 CREATE MACRO any_true(x) AS CASE WHEN list_contains(x, true) THEN true WHEN list_count(x) = len(x) THEN false END;
 CREATE MACRO size_in(x, bits) AS round(x::DOUBLE / pow(2, bits), 0)::BIGINT;
 CREATE MACRO pretty_size(x) AS list_transform([x], lambda n: CASE WHEN abs(n::DOUBLE) < 10240 THEN n || ' bytes'
@@ -229,6 +230,8 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "posix regex": patterns.translate_posix,
     "similar": patterns.translate_similar,
     "narrow": patterns.narrow,
+    **longest_matches.OPERATIONS,
+    "name": lambda text: text.encode()[:NAME_BYTES_MAX].decode(errors="ignore"),
     "replacement": partial(
         re.sub, r"\\.?", lambda one: {r"\&": r"\0"}.get(one[0], "\\" * (one[0][1:] not in [*"\\0123456789"]) + one[0])
     ),

@@ -23,6 +23,7 @@ from workers.engines.sql.rewrite.binder import BOUND, ORDERED_SETS, Columns, cas
 from workers.engines.sql.rewrite.functions import text_operation_node
 from workers.engines.sql.rewrite.json_semantics import json_operation_node
 from workers.engines.sql.rewrite.sql_type import (
+    BPCHAR,
     INET,
     JSON,
     JSONB,
@@ -36,19 +37,21 @@ def has_own_order(kind: SqlType) -> bool:
 
 
 def sort_key(value: Node, kind: SqlType) -> Node:
+    if kind == BPCHAR:
+        return fill_template("rtrim(x, ' ')", x=value)
     if kind == INET:
         return text_operation_node("inet key", value | {"alias": ""})
     return cast_to(value, kind) if kind.is_enum else json_operation_node("sort key", value | {"alias": ""})
 
 
 def first_extreme(name: str, values: list[Node], kind: SqlType) -> Node | None:
-    """greatest or least of jsonb or intervals. Of equal values, the first wins. duckdb's own would compare jsonb as
-    text, and take 25 hours for less than a day."""
+    """greatest or least of jsonb, bpchar or intervals. Of equal values, the first wins. duckdb's own would compare
+    jsonb as text, count trailing spaces, and take 25 hours for less than a day."""
     is_interval = kind.family is Family.INTERVAL
-    if name not in ("greatest", "least") or not (kind == JSONB or is_interval):
+    if name not in ("greatest", "least") or not (kind in (JSONB, BPCHAR) or is_interval):
         return None
     best, other = (column_ref_node(word) for word in ("best value", "other value"))
-    keys = (best, other) if is_interval else (sort_key(best, kind), sort_key(other, kind))
+    keys = [value if is_interval else sort_key(value, kind) for value in (best, other)]
     template = f"""list_reduce(x, lambda "best value", "other value":
         CASE WHEN z {">" if name == "greatest" else "<"} y OR "best value" IS NULL THEN "other value"
         ELSE "best value" END)"""

@@ -27,6 +27,7 @@ from workers.engines.sql.parse.syntax_tree import (
     build_select,
     child_expressions,
     column_ref_node,
+    constant_text,
     fill_template,
     find_expressions,
     fold_case,
@@ -51,13 +52,20 @@ from workers.engines.sql.rewrite.binder import (
     as_table_columns,
     cast_to,
     field_of,
+    inherited_title,
     is_array_of_rows,
     is_varchar,
+    picked_value,
 )
 from workers.engines.sql.rewrite.bound_call import expand
 from workers.engines.sql.rewrite.calls import CallRewriter
 from workers.engines.sql.rewrite.element_order import ElementOrder
-from workers.engines.sql.rewrite.equal_documents import merge_equal_documents
+from workers.engines.sql.rewrite.equal_documents import (
+    merge_equal_documents,
+    merge_in_call,
+    merge_in_union,
+    without_trailing_zeros,
+)
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.guards import IS_GUARD, LAST_OUTER, guard_arguments, guard_subqueries
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
@@ -79,9 +87,11 @@ from workers.engines.sql.rewrite.ordering import (
 from workers.engines.sql.rewrite.padding import pad_in_query
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
 from workers.engines.sql.rewrite.select_parts import (
+    DISTINCT,
     called_name,
     is_aggregate_call,
     is_volatile_call,
+    modifier_of,
     needs_own_query,
     own_expressions,
 )
@@ -174,6 +184,7 @@ class Rewriter:
             for one in kinds
         ]
         _cast_columns(query, families, self.calls.convert)
+        _cast_columns(query, [self._keeps_offset(kind) for kind in kinds], _with_offset)
         if self._has_volatile_calls:
             merge_copied_calls(query)
         if not self._reads_catalog:
@@ -186,6 +197,9 @@ class Rewriter:
                 guard_subqueries(query)
         allow_failing_keys(query)
         return tuple(query[BOUND])
+
+    def _keeps_offset(self, kind: SqlType) -> bool:
+        return kind.element.family is Family.TIMETZ
 
     def bind_query(self, query: Node, scope: Scope) -> Columns:
         for cte in query["cte_map"]["map"]:
@@ -230,7 +244,9 @@ class Rewriter:
             query, [one["alias"] or _default_column_name(one) for one in query["select_list"]]
         )
         relations, items = self._bind_source(query["from_table"], scope), query["select_list"]
-        if any(one.merged for one in relations):
+        has_documents = any(kind == JSONB for one in relations for _, kind in one.columns)
+        is_merged = has_documents and (query["group_sets"] or modifier_of(query, DISTINCT))
+        if is_merged or any(one.merged for one in relations):
             expand_stars(query, relations)
         names = [one["alias"] or _default_column_name(one) for one in items]
         forms, counts = [(one["class"], one.get("function_name")) for one in items], Counter(names)
@@ -278,8 +294,12 @@ class Rewriter:
                         same.append(item[BOUND])
                     replace_node(item, cast_to(item, kind) if self._type_of(item) == UNTYPED else item)
             _cast_columns(part, [*map(wide_common_type, kinds)], cast_to)
+            if query["setop_type"] != "UNION":
+                _cast_columns(part, [kind == JSONB for kind in common], lambda value, _: without_trailing_zeros(value))
         common = [common_type(same) if kind.is_padded else kind for kind, same in zip(common, kinds, strict=True)]
-        return tuple((name, kind) for (name, _), kind in zip(parts[0], common, strict=True))
+        columns = tuple((name, kind) for (name, _), kind in zip(parts[0], common, strict=True))
+        merge_in_union(query, columns)
+        return columns
 
     def _bind_recursion(self, query: Node, scope: Scope) -> Columns:
         """duckdb casts all rows to the types of the first ones, so those need room for the later ones."""
@@ -398,7 +418,20 @@ class Rewriter:
             self.calls.lambda_depth += node["class"] == "LAMBDA"
             self._bind_parts(node, scope)
             self.calls.lambda_depth -= node["class"] == "LAMBDA"
-            replace_node(node, self._rewrite(node) | mark)
+            title = self._title_of(node)
+            replace_node(node, self._rewrite(node) | mark | title)
+
+    def _title_of(self, node: Node) -> dict[str, str]:
+        """Marks an expression that passes a varchar on. PostgreSQL considers the ELSE of a CASE first."""
+        if node["class"] == "CASE":
+            values = [node["else_expr"], *alternatives(node)]
+        elif node.get("subquery_type") == "SCALAR":
+            values = node["subquery"]["node"].get("select_list", ())
+        elif called_name(node) in ("greatest", "least"):
+            values = arguments_of(node)
+        else:
+            values = alternatives(node) or [*filter(None, [node["class"] == "WINDOW" and picked_value(node)])]
+        return inherited_title(values)
 
     def _bind_simple_case(self, marker: Node, scope: Scope) -> Node:
         """CASE x WHEN …, whose operand the parser was kept from copying."""
@@ -411,6 +444,8 @@ class Rewriter:
 
     def _rewrite_constant(self, node: Node) -> Node:
         check_constant_range(node)
+        if node["literal"]["kind"] == "HEX":
+            raise SqlError("0A000", "bit strings in hexadecimal are not supported", "write B'…', or '\\x…'::bytea")
         return exact_constant(node)
 
     def _bind_name(self, node: Node, scope: Scope) -> Node:
@@ -447,6 +482,8 @@ class Rewriter:
                 replace_node(value, self._row_if_filled(value, "AND" if "NOT" in test else "OR"))
             case {"type": "ARRAY_EXTRACT", "children": [array, _]} if self._type_of(array).dimensions:
                 return self.calls.rewrite_call(node, "[]", node["children"])
+            case {"type": "STRUCT_EXTRACT", "children": [row, field]}:
+                return node | self._declared_field(self._type_of(row), constant_text(field) or "")
             case {"type": "ARRAY_SLICE", "children": [array, low, high]} if self._type_of(array).dimensions:
                 for bound in (one for one in (low, high) if one.get("function_name") != "list_value"):  # unless omitted
                     self.calls.read_literal(bound, INTEGER)
@@ -478,6 +515,7 @@ class Rewriter:
                     return columns[0]
                 check_ordered_set(node, self._type_of)
                 rewrite_sort_keys(node, self._type_of, ())
+                merge_in_call(node, self._type_of)
                 sort_distinct_values(node)
                 if name == "count" and node.get("distinct") and [*map(self._type_of, arguments)] == [JSONB]:
                     replace_node(arguments[0], sort_key(arguments[0], JSONB))  # 1 and 1.0 are equal
@@ -485,6 +523,10 @@ class Rewriter:
             case _:
                 self.calls.unify(alternatives(node))
         return node
+
+    def _declared_field(self, row: SqlType, name: str) -> Node:
+        """The type of a row's field, if duckdb would take it for a text."""
+        return next(({BOUND: kind} for field, kind in row.declared if fold_case(field) == fold_case(name)), {})
 
     def _rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
         if len(arguments) == 1 and (kind := self._type_of(arguments[0])).family is Family.ROW:
@@ -500,6 +542,7 @@ class Rewriter:
             self.calls.note_unverified("comparison", kinds[:2])
         kind = self.calls.read_literals(operands)
         self.calls.allow_places_in_comparison(operands)
+        self.calls.trim_elements(operands)
         with_spaces = (BPCHAR, UNTYPED) if kind == BPCHAR else (BPCHAR,)
         untrimmed = [one for one in operands if self._type_of(one) in with_spaces] + self._varchars_beside_char(
             operands
@@ -569,6 +612,12 @@ class Rewriter:
         template = """list_transform([{'value': x, 'array': y}],
             lambda operands: any_true(list_transform(operands['array'], lambda "each element": z)))[1]"""
         return fill_template(template, x=value, y=array, z=test) | {BOUND: BOOLEAN}
+
+
+def _with_offset(time: Node, _: bool) -> Node:
+    """Arrow's times have no offset, so a timetz travels as its text."""
+    kind = time[BOUND]
+    return cast_to(time, TEXT.array) if kind.dimensions else cast_to(time, TEXT) | {BOUND: kind}
 
 
 def _has_options(call: Node) -> bool:

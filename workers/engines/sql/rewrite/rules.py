@@ -22,7 +22,7 @@ from workers.engines.sql.parse.syntax_tree import (
     replace_node,
     string_node,
 )
-from workers.engines.sql.rewrite import json_members, numeric_semantics, patterns, zoned_arithmetic
+from workers.engines.sql.rewrite import json_members, longest_matches, numeric_semantics, patterns, zoned_arithmetic
 from workers.engines.sql.rewrite.binder import BOUND, TYPE_TITLE, cast_to, field_of
 from workers.engines.sql.rewrite.bound_call import ARGUMENT_NAMES, Call, expand
 from workers.engines.sql.rewrite.functions import (
@@ -33,7 +33,8 @@ from workers.engines.sql.rewrite.functions import (
     to_number_template,
 )
 from workers.engines.sql.rewrite.json_semantics import ISO_TIME, JsonBuilder, json_operation_node, to_json
-from workers.engines.sql.rewrite.sql_type import DOUBLE, INET, JSON, JSONB, REAL, TEXT, UNTYPED, Family
+from workers.engines.sql.rewrite.signatures import Signature
+from workers.engines.sql.rewrite.sql_type import DOUBLE, JSON, JSONB, REAL, TEXT, UNTYPED, Family
 from workers.engines.sql.rewrite.time_texts import RESPELLED, ROUNDED
 from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
@@ -49,11 +50,27 @@ PERIODS |= dict.fromkeys(("c", "cent", "century", "centuries"), (100, 1))
 PERIODS |= dict.fromkeys(("mil", "mils", "millennium", "millenniums", "millennia", "millenium"), (1000, 1))
 CLOCK_FIELD = re.compile("HH|MI|OF|TZ", re.IGNORECASE)  # the fields of to_char that a zone can change for a date
 ZONE_ABBREVIATION = "text_operation('abbreviation', [strftime(x, '%Z'), (epoch_ms(x) // 1000)::VARCHAR])"
+COMPUTED_ZONE = "SQLSTATE 0A000: TZ is supported only in a constant format"
 INFINITE_AGE = "SQLSTATE 22008: age of an infinite time is not supported"
 EARLY_YEAR = "SQLSTATE 0A000: to_char of a year before Christ is not supported: use extract"
 INFINITE_FIELD = "SQLSTATE 0A000: extract from an infinite time is not supported: use date_part"
 # A pattern with more classes of Unicode is narrowed, although each row that is not ASCII then compiles its own.
 UNICODE_CLASSES_MAX = 4
+REGRESSIONS = dict.fromkeys(("regr_slope", "regr_intercept"), "WHEN x = 0 THEN NULL WHEN isnan(x + y)")
+REGRESSIONS |= {"corr": "WHEN x = 0 OR y = 0 THEN NULL WHEN isnan(x + y)", "regr_sxx": "WHEN isnan(x)"}
+REGRESSIONS |= {"regr_r2": "WHEN x = 0 THEN NULL WHEN y = 0 THEN 1 WHEN isnan(x + y)", "regr_syy": "WHEN isnan(y)"}
+GROUPS = """from_json(text_operation('groups of match', [{}]), '["VARCHAR"]')"""
+PIECES = """from_json(text_operation('split at matches', [{}]), '["VARCHAR"]')"""
+# The calls of longest_matches.py, and the defaults of the operands between the pattern and the flags.
+LONGEST: dict[str, tuple[str, list[str]]] = {
+    "substring": (GROUPS + "[1]", []),
+    "regexp_match": (GROUPS, []),
+    "regexp_replace": ("text_operation('replace matches', [{}])", ["''", "'1'", "''"]),
+    "regexp_count": ("text_operation('count matches', [{}])", ["'1'"]),
+    "regexp_instr": ("text_operation('position of match', [{}])", ["'1'", "'1'", "'0'"]),
+    "regexp_split_to_array": (PIECES, []),
+    "regexp_split_to_table": (PIECES, []),
+}
 
 
 # ---- numbers and aggregates ----
@@ -74,6 +91,18 @@ def _population(call: Call) -> Node:
     """duckdb gives 0 for any single value."""
     template = "CASE WHEN NOT isfinite(y) THEN 'nan'::DOUBLE ELSE x END"
     return fill_template(template, x=call.node, y=renamed_call(call.node, "max"))
+
+
+def _regression(call: Call) -> Node:
+    """The variances of both operands decide the result if one is 0, or NaN for a value that is not finite."""
+
+    def variance(own: Node, other: Node) -> Node:
+        paired = fill_template("CASE WHEN y IS NOT NULL THEN x END", x=own, y=other)
+        return renamed_call(call.node, "covar_pop") | {"arguments": function_call_node("", own, paired)["arguments"]}
+
+    dependent, independent = call.arguments
+    template = f"CASE {REGRESSIONS[call.name]} THEN 'nan'::DOUBLE ELSE nullif(z, 'nan'::DOUBLE) END"
+    return fill_template(template, x=variance(independent, dependent), y=variance(dependent, independent), z=call.node)
 
 
 def _percentile(call: Call) -> Node:
@@ -177,6 +206,25 @@ def search_by_pattern(template: str, call: Call) -> Node:
         re.sub(r"(?<=, )y\b", f"text_operation('narrow', {one})", template) for one in ("[y, x]", "[y]")
     )
     return expand(f"CASE WHEN is_ascii(x) THEN {for_ascii} ELSE {for_row} END", call.arguments)
+
+
+def search_for_longest(call: Call, signature: Signature) -> Node | None:
+    """The implementation for a pattern whose matches duckdb may not find, or None."""
+    if call.name not in LONGEST:
+        return None
+    given = dict(zip(signature.parameters, ARGUMENT_NAMES[: len(call.arguments)], strict=False))
+    flags = next((name for parameter, name in given.items() if parameter.startswith("flags")), "")
+    may_be_global = len(call.arguments) > 3 if call.name == "regexp_replace" else call.name.endswith(("count", "instr"))
+    test = longest_matches.may_miss_any if may_be_global else longest_matches.may_miss_longest
+    if not is_constant(call.arguments[1]) and call.name in ("substring", "regexp_match"):
+        return None  # it is refused
+    if is_constant(call.arguments[1]) and not inspect_constant(call.arguments[1], test):
+        return None
+    template, defaults = LONGEST[call.name]
+    names = [name for name in ARGUMENT_NAMES[: len(call.arguments)] if name != flags]
+    operands = ", ".join([*(f"{name}::VARCHAR" for name in names), *defaults[len(names) - 2 :], flags or "''"])
+    found = expand(template.format(operands), call.arguments)
+    return function_call_node("unnest", found) if call.name.endswith("table") else found
 
 
 def _matches(call: Call) -> Node:
@@ -301,9 +349,9 @@ def format_time(call: Call, named_fields: Mapping[str, str] = NAMED_FIELDS) -> N
         call = call._replace(arguments=[expand("x::TIMESTAMPTZ", call.arguments[:1]), call.arguments[1]])
     if not (pattern := call.text(1)):
         time, fields = call.arguments
-        return expand(
-            "CASE WHEN isfinite(x) AND y <> '' THEN strftime(x, y) END", [time, text_operation_node("fields", fields)]
-        )
+        refusal = f"WHEN contains(y, '%Z') THEN error('{COMPUTED_ZONE}')" if "TZ" in named_fields else ""
+        template = f"CASE {refusal} WHEN isfinite(x) AND y <> '' THEN strftime(x, y) END"
+        return expand(template, [time, text_operation_node("fields", fields)])
     parts = list[str]()
     for is_named, run in itertools.groupby(TIME_PART.findall(pattern), named_fields.__contains__):
         if is_named:
@@ -335,7 +383,8 @@ def _cardinality(call: Call) -> str:
 
 def _element(call: Call) -> Node:
     element = expand("x[CASE WHEN y > 0 THEN y END]", call.arguments)
-    return element | {BOUND: INET} if call.kinds[0] == INET.array else element
+    kind = call.kinds[0].element
+    return element | {BOUND: kind} if kind != kind.in_duckdb else element
 
 
 def _array_length(call: Call) -> Node | str:
@@ -399,6 +448,7 @@ RULES: dict[str, Callable[[Call], Node | str]] = {
     "population": _population,
     "position": _window_position,
     "quantified_like": _quantified_like,
+    "regression": _regression,
     "row_text": _row_text,
     "separator": _separator,
     "split": _split,

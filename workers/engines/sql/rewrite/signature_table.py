@@ -258,8 +258,8 @@ sum avg(interval) interval = @interval_sum
 avg(int|numeric) = @arithmetic
 avg stddev stddev_samp variance var_samp(float) float
 stddev_pop var_pop(float) float = @population
-covar_pop covar_samp regr_avgx regr_avgy regr_sxx regr_sxy regr_syy(float, float) float
-corr regr_intercept regr_r2 regr_slope(float, float) float = nullif(native, 'nan'::DOUBLE)
+covar_pop covar_samp regr_avgx regr_avgy regr_sxy(float, float) float
+corr regr_intercept regr_r2 regr_slope regr_sxx regr_syy(float, float) float = @regression
 regr_count(float, float) int = native
 min max(same)
 array_agg first_value last_value(any)

@@ -66,6 +66,7 @@ class SqlType(Struct, frozen=True, order=True, array_like=True, gc=False):
     modifiers: str = ""  # "(10,2)"; also an enum's labels, a row's fields, or the length of char(n)
     bounds: str = ""  # "[]" for each dimension; duckdb's own arrays have a size there
     constants: tuple[str, ...] = ()  # the strings that are mixed with values of char(n); see padding.py
+    declared: tuple[tuple[str, SqlType], ...] = ()  # the fields of a row whose types duckdb lacks
 
     def __str__(self) -> str:
         return self.base + self.modifiers + self.bounds

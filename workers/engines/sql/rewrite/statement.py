@@ -47,6 +47,7 @@ from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewrite
 from workers.engines.sql.rewrite.sql_type import (
     INET,
     JSONB,
+    Family,
     SqlType,
 )
 from workers.engines.sql.rewrite.unreached_calls import check_setval_is_reached
@@ -108,8 +109,8 @@ class PreparedQuery(NamedTuple):
 def _declared_type(kind: SqlType, held: pa.DataType) -> pa.DataType | None:
     if kind.has_constants and held == pa.string():
         return pa.opaque(held, kind.base, "")
-    is_declared = (kind in (JSONB, INET) or (kind.is_padded and kind.modifiers)) and held in (pa.string(), pa.json_())
-    return pa.opaque(pa.string(), str(kind), "") if is_declared else None
+    is_declared = kind in (JSONB, INET) or kind.family is Family.TIMETZ or (kind.is_padded and kind.modifiers)
+    return pa.opaque(pa.string(), str(kind), "") if is_declared and held in (pa.string(), pa.json_()) else None
 
 
 def default_column_name(name: str) -> str:

@@ -1,4 +1,4 @@
-"""Lists the columns of `*` over a join with USING or NATURAL as PostgreSQL does: the common ones first. Pure."""
+"""Lists the columns of `*`. Those that USING or NATURAL makes common come first, as in PostgreSQL. Pure."""
 
 from __future__ import annotations
 
@@ -16,16 +16,23 @@ def expand_stars(query: Node, relations: list[Relation]) -> None:
     with suppress(LookupError):
         items, columns = query["select_list"], _joined_columns(query["from_table"], relations[::-1])
         for place, item in reversed([*enumerate(items)]):
-            if item["class"] == "STAR" and not any(map(item.get, ("relation_name", *STAR_OPTIONS))):
-                items[place : place + 1] = deepcopy(columns)
+            if item["class"] != "STAR" or any(map(item.get, STAR_OPTIONS)):
+                continue
+            owner = fold_case(item["relation_name"])
+            shown = _own_columns({one.alias: one for one in relations}[owner]) if owner else deepcopy(columns)
+            items[place : place + 1] = shown
+
+
+def _own_columns(relation: Relation) -> list[Node]:
+    alias, columns, *_ = relation
+    if not alias or not 0 < len(columns) == len({fold_case(name) for name, _ in columns if name}):
+        raise LookupError
+    return [column_ref_node(alias, name) | {"alias": name} for name, _ in columns]
 
 
 def _joined_columns(source: Node, unused: list[Relation]) -> list[Node]:
     if source["type"] != "JOIN":
-        alias, columns, *_ = unused.pop()
-        if not alias or not 0 < len(columns) == len({fold_case(name) for name, _ in columns if name}):
-            raise LookupError
-        return [column_ref_node(alias, name) | {"alias": name} for name, _ in columns]
+        return _own_columns(unused.pop())
     template = COMMON_VALUE[source["join_type"]]
     sides = _joined_columns(source["left"], unused), _joined_columns(source["right"], unused)
     left, right = ({fold_case(one["alias"]): one for one in side} for side in sides)

@@ -26,7 +26,7 @@ from workers.engines.sql.values.conversion import INFINITE_DAYS, INFINITE_MICROS
 from workers.engines.sql.values.parameters import format_array
 from workers.engines.sql.values.result_types import extension_type_name, is_extension_type
 from workers.engines.sql.values.text_rows import TextRows
-from workers.engines.sql.values.types import is_bytes, is_list, is_nested, postgres_type_for_arrow
+from workers.engines.sql.values.types import TIMETZ, is_bytes, is_list, is_nested, postgres_type_for_arrow
 
 ROWS = 5_000  # rows per batch, which takes a few milliseconds to encode
 BYTES = 32 << 20
@@ -94,12 +94,14 @@ def encode_column(column: pa.Array, binary: bool) -> pa.Array:
 
 
 def _encode_extension(column: pa.Array, binary: bool) -> pa.Array:
-    """Encodes a column of uuid, json, jsonb, inet or char(n)."""
+    """Encodes a column of uuid, json, jsonb, inet, timetz or char(n)."""
     name, values = extension_type_name(column.type), column.storage
     if name == JSONB:  # its binary form begins with a version
         return _encode_each_value(values, lambda text: b"\1" * binary + jsonb_text(text).encode())
     if name == INET and binary:
         return _encode_each_value(values, lambda text: parse_address(text).binary)
+    if name == TIMETZ.duck and binary:
+        return _encode_each_value(values, _encode_binary_timetz)
     if name.startswith(CHAR) and name != CHAR:
         values = pc.utf8_rpad(values, int(name.removeprefix(CHAR)))
     return values.cast(pa.binary()) if name or binary else _encode_each_value(column, lambda value: str(value).encode())
@@ -242,6 +244,17 @@ def _encode_binary(column: pa.Array) -> pa.Array:
     form = ">f" if pa.types.is_floating(kind) else ">i"
     found = _encode_fixed_width(numbers, "u1" if pa.types.is_boolean(kind) else f"{form}{shown.length}")
     return pc.if_else(valid, found, pa.scalar(None, pa.binary()))
+
+
+def _encode_binary_timetz(text: str) -> bytes:
+    """The microseconds since midnight, and the seconds by which the zone lags behind UTC."""
+
+    def seconds(clock: str) -> Decimal:
+        parts = zip(clock.split(":"), (3600, 60, 1), strict=False)
+        return sum((Decimal(part) * size for part, size in parts), Decimal())
+
+    clock, sign, offset = text.partition("+" if "+" in text else "-")
+    return struct.pack(">qi", int(seconds(clock) * 1_000_000), int(seconds(offset)) * (-1 if sign == "+" else 1))
 
 
 def _since_2000(numbers: Any, start: int, infinite: int) -> Any:

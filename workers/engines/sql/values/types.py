@@ -44,6 +44,7 @@ TIME = Type(1083, "time", "time without time zone", "TIME", 8, "D", 1183)
 TIMESTAMP = Type(1114, "timestamp", "timestamp without time zone", "TIMESTAMP", 8, "D", 1115)
 TIMESTAMPTZ = Type(1184, "timestamptz", "timestamp with time zone", "TIMESTAMP WITH TIME ZONE", 8, "D", 1185)
 INTERVAL = Type(1186, "interval", "interval", "INTERVAL", 16, "T", 1187)
+TIMETZ = Type(1266, "timetz", "time with time zone", "TIME WITH TIME ZONE", 12, "D", 1270)  # only in results
 NUMERIC = Type(1700, "numeric", "numeric", "DECIMAL", -1, "N", 1231)
 UUID = Type(2950, "uuid", "uuid", "UUID", 16, "U", 2951)
 JSONB = Type(3802, "jsonb", "jsonb", "JSONB", -1, "U", 3807)
@@ -74,6 +75,7 @@ _OF_ARROW = {
     pa.month_day_nano_interval(): INTERVAL,
     pa.string(): TEXT,
 }
+_OF_EXTENSION = {"": UUID, "JSON": JSON, "JSONB": JSONB, "INET": INET, TIMETZ.duck: TIMETZ}
 _BY_ID = {kind.id: shown for kind, shown in _OF_ARROW.items()}  # hashing an Arrow type is slow
 _LISTS = {kind.id for kind in (pa.list_(pa.null()), pa.large_list(pa.null()), pa.list_(pa.null(), 1))}
 
@@ -96,7 +98,7 @@ def postgres_type_for_arrow(kind: pa.DataType) -> Type:
     if kind.id in _BY_ID:
         return _BY_ID[kind.id]
     if is_extension_type(kind):
-        return {"": UUID, "JSON": JSON, "JSONB": JSONB, "INET": INET}.get(extension_type_name(kind), BPCHAR)
+        return _OF_EXTENSION.get(extension_type_name(kind), BPCHAR)
     if is_nested(kind):
         return JSON
     if is_list(kind):
