@@ -8,7 +8,9 @@ import shutil
 import struct
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
+import psycopg
 import pytest
 import redis
 
@@ -299,6 +301,15 @@ def test_data_of_version_0_10_opens_whole_and_goes_on(tmp_path: Path, source: st
         assert run("SQL", "CHECK TABLE orders")[1:] == []
 
 
+def drop_ages_since_today(client: psycopg.Connection[Any]) -> None:
+    """A default or a check with `age` of one time held only on the day on which it was stored."""
+    checks = "SELECT conrelid::regclass::text, conname FROM pg_constraint WHERE pg_get_constraintdef(oid) ~ %s"
+    columns = "SELECT table_name, column_name FROM information_schema.columns WHERE column_default ~ %s"
+    for kind, query in (("CONSTRAINT", checks), ("COLUMN", columns)):
+        for table, name in client.execute(query, [r"(^|\W)age\([^,]*\)"]).fetchall():
+            client.execute(f"ALTER TABLE {table} DROP {kind} {name}")
+
+
 @pytest.mark.parametrize("version", ["0.6", "0.7", "0.8", "0.9", "0.10"])
 def test_stored_defaults_and_checks_give_what_they_gave(tmp_path: Path, version: str) -> None:
     """tests/sql/stored_expressions.py made the tables."""
@@ -308,6 +319,7 @@ def test_stored_defaults_and_checks_give_what_they_gave(tmp_path: Path, version:
         with connected(node.start()) as client:
             tables = rows(client, "SHOW TABLES")
             assert len(tables) > 3
+            drop_ages_since_today(client)
             for (name,) in tables:
                 assert rows(client, f"SELECT * FROM {name}") == rows(
                     client, f"INSERT INTO {name} DEFAULT VALUES RETURNING *"
