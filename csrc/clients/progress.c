@@ -9,8 +9,7 @@
 
 void progress_send(nd_engine *e, const dest *to, uint8_t notice)
 {
-    const bool is_clients_write = !(to->src & SRC_REMOTE) && to->start_ms;
-    if (is_clients_write && !progress_is_overdue(e, to, to->start_ms))
+    if (to->start_ms && !deadline_is_overdue(e, to))
         renewals_record(&e->renewals, to, (uint32_t)progress_start_ms(e, notice));
     deliver_reply(e, to, &notice, 1);
 }
@@ -28,6 +27,12 @@ bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms)
         return false;
     *start_ms = (uint32_t)now_ms;
     return true;
+}
+
+void deadline_renew(nd_engine *e, const dest *to, uint64_t moved_ms)
+{
+    if (progress_restart_wait(e, &(uint32_t){deadline_start_ms(e, to)}, moved_ms) && !deadline_is_overdue(e, to))
+        progress_send(e, to, PROGRESS_MADE);
 }
 
 void progress_restart_deadline(nd_engine *e, const dest *to, uint8_t notice)

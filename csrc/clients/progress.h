@@ -43,6 +43,35 @@ static inline uint32_t progress_client_start_ms(const nd_engine *e, const dest *
 {
     return to->src & SRC_REMOTE || !to->start_ms ? otherwise_ms : renewals_start_ms(&e->renewals, to);
 }
+
+/* ---- a request's deadline ---- */
+
+/* A queue calls this on its copy of the request. It starts the deadline of one that has none yet. */
+static inline void deadline_begin(const nd_engine *e, dest *to)
+{
+    if (!to->start_ms)
+        to->start_ms = progress_dest_start_ms((uint32_t)progress_now_ms(e));
+}
+/* Returns when the request was sent, or else the time of the last notice that was in time. */
+static inline uint32_t deadline_start_ms(const nd_engine *e, const dest *to)
+{
+    return to->start_ms ? renewals_start_ms(&e->renewals, to) : (uint32_t)progress_now_ms(e);
+}
+/* Whether the request has made no progress for `ms`, one of the timeouts of engine/timeouts.h. */
+static inline bool deadline_has_elapsed(const nd_engine *e, const dest *to, uint32_t ms)
+{
+    return timeout_has_elapsed(deadline_start_ms(e, to), (uint32_t)progress_now_ms(e), ms);
+}
+/* Whether the request's client may get UNKNOWN before a notice could reach it. Its next read must settle the outcome, so
+ * a write must then neither enter a batch nor go to another node. Another node's write counts from its arrival, and so
+ * is overdue earlier. */
+static inline bool deadline_is_overdue(const nd_engine *e, const dest *to)
+{
+    return deadline_has_elapsed(e, to, to->tag ? e->waits.timeouts.locks_ms : e->waits.timeouts.last_notice_ms);
+}
+/* Sends a notice if one is due, for a request in a queue that last moved at moved_ms. */
+void deadline_renew(nd_engine *e, const dest *to, uint64_t moved_ms);
+
 /* Restarts a wait that began at *start_ms, in a queue that last moved at moved_ms, if a notice is due. Returns true if
  * so, and the caller must send it. A wait beyond the deadline sets e->waits.backlog.has_overdue. */
 bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms);

@@ -267,10 +267,13 @@ void window_report_progress(nd_engine *e, uint32_t worker, origin *from)
 void window_renew_queued_command(nd_engine *e, uint32_t worker, uint8_t *header, uint64_t moved_ms)
 {
     const uint8_t *q = header + QUEUED_HEADER;
-    const dest to = {.conn = get32(q), .gen = get32(q + 4), .seq = get32(q + 8), .src = (uint16_t)(worker + 1)};
-    uint32_t start_ms = get32(header + 4);
-    progress_renew(e, &to, &start_ms, moved_ms);
-    put32(header + 4, start_ms);
+    const dest to = {.conn = get32(q),
+                     .gen = get32(q + 4),
+                     .seq = get32(q + 8),
+                     .src = (uint16_t)(worker + 1),
+                     .start_ms = progress_dest_start_ms(get32(header + 4))};
+    deadline_renew(e, &to, moved_ms);
+    put32(header + 4, deadline_start_ms(e, &to));
 }
 
 void window_drop_parked_command(origin *from, uint32_t seq)

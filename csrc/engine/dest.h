@@ -22,10 +22,8 @@ typedef struct dest {
         uint16_t stale; /* allowed staleness of reads, in STALE_UNIT_MS; 0 = none */
         uint16_t end;   /* for a command on a whole group: the group's end as the sender knows it; 0 = any */
     };
-    union {
-        uint32_t start_ms; /* for a write of this node's client: when it was sent (engine/renewals.h); otherwise 0 */
-        uint32_t term;     /* with a `tag`: the low bits of the only term in which it may be logged */
-    };
+    uint32_t start_ms; /* when its deadline began (clients/progress.h); 0 until a worker's own request first waits */
+    uint32_t term;     /* with a `tag`: the low bits of the only term in which it may be logged */
     uint64_t tag; /* only for a write of another node that gets a receipt (groups/queues/questions.h); otherwise 0 */
 } dest;
 

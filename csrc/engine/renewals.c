@@ -17,7 +17,7 @@ static renewal renewal_of(const dest *to, uint32_t start_ms)
     return (renewal){to->conn, to->gen, to->seq, start_ms, to->src, true};
 }
 
-/* Returns the entry of the same write, or the free one that it would take. */
+/* Returns the entry of the same request, or the free one that it would take. */
 static renewal *find_entry(const renewals *r, const renewal *key)
 {
     for (uint64_t at = nd_mix64(((uint64_t)key->conn << 16 | key->src) << 32 ^ key->seq);; at++) {

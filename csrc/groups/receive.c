@@ -2,6 +2,7 @@
 #include "groups/receive.h"
 
 #include "channels/pubsub.h"
+#include "clients/progress.h"
 #include "engine/entry.h"
 #include "groups/vshard/follower_read.h"
 #include "groups/queues/forward.h"
@@ -102,6 +103,7 @@ static bool handle_command(nd_engine *e, uint32_t number, const uint8_t *p, size
                .is_read = !(row->flags & ND_CMD_WRITE),
                .term = get32(q + 8),
                .tag = tag_bytes ? get64(q + FORWARD_PREFIX_BYTES) : 0};
+    deadline_begin(e, &to);
     /* This worker does not own the vShard: the sender has not yet learned that this node's worker count changed. */
     if (vshard < e->vshard_first || vshard > e->vshard_last) {
         forward_reply_not_leader(e, &to);

@@ -453,11 +453,11 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     const bool is_step = is_transaction_step(e, row, &to);
     const uint32_t since_ms = past == NEW ? e->peers[worker].received_ms : queued_since_ms(q);
     const bool is_clients_write = !is_step && (row->flags & ND_CMD_WRITE);
-    if (is_clients_write && !(to.conn & CONN_CALL))
+    if (is_clients_write || (!is_step && past != PARKED)) /* a parked read has waited for its own client */
         to.start_ms = progress_dest_start_ms(since_ms);
     if (is_clients_write && !request_may_leave_queue(e, row, &to, since_ms)) /* a ring is a queue too */
         return true;
-    const uint32_t start_ms = progress_client_start_ms(e, &to, (uint32_t)progress_now_ms(e));
+    const uint32_t start_ms = deadline_start_ms(e, &to);
     const size_t size = (size_t)(data + *at - q);
     if (park_if_needed(e, from, past, q, size, start_ms)) {
         if (from->has_oldest && from->oldest_seq == to.seq)

@@ -139,16 +139,16 @@ static void occupy_slot(conn *c, uint32_t seq, uint32_t key_slot, slot_queue *q)
     p->sent_end = s->is_late ? p->sent_end : seq + 1;
 }
 
-static dest request_destination(const nd_engine *e, const conn *c, bool writes)
+static dest request_destination(const nd_engine *e, const conn *c)
 {
     dest to = front_reply_destination(e, c);
-    to.start_ms = writes ? progress_dest_start_ms((uint32_t)progress_now_ms(e)) : 0;
+    deadline_begin(e, &to);
     return to;
 }
 
 dest pipeline_begin_request(nd_engine *e, conn *c, uint32_t key_slot, bool writes)
 {
-    const dest to = request_destination(e, c, writes);
+    const dest to = request_destination(e, c);
     const bool has_queue = c->pipeline && key_slot != ALL_SLOTS;
     conn_reserve_reply_slot(e, c, writes, 0);
     occupy_slot(c, to.seq, key_slot, has_queue ? find_or_add_queue(e, c->pipeline, key_slot, to.seq) : NULL);
@@ -170,7 +170,7 @@ dest pipeline_begin_queued_request(nd_engine *e, conn *c, const operation *o, sl
 {
     const pipeline *p = c->pipeline;
     slot *s = conn_slot_at(c, o->seq);
-    dest to = request_destination(e, c, writes);
+    dest to = request_destination(e, c);
     to.seq = o->seq;
     to.patient = o->patient;
     s->write = writes;

@@ -126,6 +126,7 @@ static op *batch_add_op(nd_engine *e, batch *b, const vshard_request *req, origi
     }
     op *o = &b->ops[b->n_ops++];
     *o = (op){.to = *req->to, .is_counted = from != NULL, .vshard = (uint16_t)req->vshard, .row = req->row};
+    deadline_begin(e, &o->to);
     e->pending++;
     if (from)
         from->pending++;

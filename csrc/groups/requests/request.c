@@ -2,6 +2,7 @@
 #include "groups/requests/request.h"
 
 #include "clients/backpressure.h"
+#include "clients/progress.h"
 #include "engine/entry.h"
 #include "engine/remotes.h"
 #include "groups/requests/group_steps.h"
@@ -20,6 +21,7 @@ void *request_store(nd_engine *e, const vshard_request *req, size_t offset)
     memset(entry, 0, offset);
     stored_request *stored = (stored_request *)(entry + offset);
     *stored = (stored_request){.to = *req->to, .row = req->row, .vshard = req->vshard, .argc = req->argc, .n = n};
+    deadline_begin(e, &stored->to);
     args_put(stored->args, req->argv, req->argc);
     e->gathered_bytes += n;
     e->pending++;
