@@ -455,7 +455,7 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     const bool is_clients_write = !is_step && (row->flags & ND_CMD_WRITE);
     if (is_clients_write || (!is_step && past != PARKED)) /* a parked read has waited for its own client */
         to.start_ms = progress_dest_start_ms(since_ms);
-    if (is_clients_write && !request_may_leave_queue(e, row, &to, since_ms)) /* a ring is a queue too */
+    if (is_clients_write && !request_may_leave_queue(e, row, &to)) /* a ring is a queue too */
         return true;
     const uint32_t start_ms = deadline_start_ms(e, &to);
     const size_t size = (size_t)(data + *at - q);

@@ -121,6 +121,7 @@ static void enqueue_txn(nd_engine *e, txn *t)
     t->next = *link;
     *link = t;
     e->txns->last = t->next ? e->txns->last : t;
+    deadline_begin(e, &t->to);
     t->start_ms = (uint32_t)progress_now_ms(e);
     e->gathered_bytes += t->size;
     e->pending++;
@@ -567,7 +568,7 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
             txn_refuse_or_distribute(e, t, error);
             finish_txn(e, t);
         } else if (away) {
-            if (request_may_leave_queue(e, e->exec_row, &t->to, t->start_ms))
+            if (request_may_leave_queue(e, e->exec_row, &t->to))
                 defer_or_forward(e, t, t->away);
             finish_txn(e, t);
         } else if (!watches_are_unchanged(e, &t->ask, entry_time_next(e, stamp))) {

@@ -8,10 +8,7 @@
 
 deferred_cmd *deferred_new(nd_engine *e, const vshard_request *req)
 {
-    deferred_cmd *k = request_store(e, req, offsetof(deferred_cmd, req));
-    if (k)
-        k->start_ms = (uint32_t)progress_now_ms(e);
-    return k;
+    return request_store(e, req, offsetof(deferred_cmd, req));
 }
 
 void deferred_drop(nd_engine *e, deferred_cmd *k)
@@ -22,17 +19,15 @@ void deferred_drop(nd_engine *e, deferred_cmd *k)
 
 bool deferred_is_past_deadline(const nd_engine *e, const deferred_cmd *k)
 {
-    return timeout_has_elapsed(k->start_ms, (uint32_t)(e->now_us / 1000), e->waits.timeouts.command_ms);
+    return deadline_has_elapsed(e, &k->req.to, e->waits.timeouts.command_ms);
 }
 
-bool request_may_leave_queue(nd_engine *e, const nd_cmdrow *row, const dest *to, uint32_t start_ms)
+bool request_may_leave_queue(nd_engine *e, const nd_cmdrow *row, const dest *to)
 {
     const bool is_clients_write = (row->flags & ND_CMD_WRITE) && !is_transaction_step(e, row, to);
-    if (!is_clients_write || !progress_sender_may_have_given_up(e, to, start_ms)) {
-        progress_renew(e, to, &start_ms, progress_now_ms(e));
-        if (!is_clients_write || !progress_is_overdue(e, to, start_ms))
-            return true;
-    }
+    deadline_renew(e, to, progress_now_ms(e));
+    if (!is_clients_write || !deadline_is_overdue(e, to))
+        return true;
     deliver_error(e, to, e->texts[ND_TEXT_TRYAGAIN]);
     return false;
 }
@@ -42,7 +37,8 @@ void deferred_resubmit_command(nd_engine *e, deferred_cmd *k)
     vshard_request req;
     nd_arg *argv = request_load(&k->req, &req);
     group *g = replicated_group_of(e, k->req.vshard);
-    const bool goes_on = request_may_leave_queue(e, req.row, req.to, k->start_ms) && !deferred_is_past_deadline(e, k);
+    const bool goes_on =
+        !k->is_cancelled && request_may_leave_queue(e, req.row, req.to) && !deferred_is_past_deadline(e, k);
     if (goes_on && g && !g->leads && k->req.to.src & SRC_REMOTE)
         forward_to_new_leader(e, g, &req);
     else if (goes_on)

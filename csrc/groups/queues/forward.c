@@ -111,7 +111,7 @@ static void submit_dequeued(nd_engine *e, forward_cmd *k)
     e->went_on = true;
     vshard_request req;
     nd_arg *argv = request_load(&k->req, &req);
-    if (request_may_leave_queue(e, req.row, req.to, k->start_ms))
+    if (request_may_leave_queue(e, req.row, req.to))
         submit_locally(e, &req, find_client_origin(e, &k->req.to));
     free(argv);
     free(k);

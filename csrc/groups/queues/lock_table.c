@@ -219,14 +219,13 @@ void locks_on_local_txn_entry(nd_engine *e, const group *g, uint64_t stamp)
 static void restart_deadline(nd_engine *e, deferred_cmd *k, uint8_t notice)
 {
     k->has_grace = notice == PROGRESS_SLOW;
-    k->start_ms = (uint32_t)progress_start_ms(e, notice);
     progress_send(e, &k->req.to, notice);
 }
 
 void txn_progress_start_grace(nd_engine *e, deferred_cmd *k)
 {
     /* Near the deadline, the notice might arrive after the client has had its error. */
-    const bool too_late = timeout_has_elapsed(k->start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.locks_ms);
+    const bool too_late = deadline_has_elapsed(e, &k->req.to, e->waits.timeouts.locks_ms);
     if (k->req.row != e->lock_row && !too_late)
         restart_deadline(e, k, PROGRESS_SLOW);
 }

@@ -73,7 +73,7 @@ void parking_tick(nd_engine *e)
     e->probes = nd_store_has_cold_rows(e->store);
     for (parked *k = e->parking->first; k; k = k->next)
         if (k->command && !k->own)
-            progress_renew(e, &k->to, &k->command->start_ms, e->parking->moved_ms);
+            deadline_renew(e, &k->command->req.to, e->parking->moved_ms);
     for (const parked *k = e->parking->others; k; k = k->next) {
         origin *from = k->kind == PARKED_CLIENT ? find_client_origin(e, &k->to) : NULL;
         if (from && from->moved_ms < e->parking->moved_ms)

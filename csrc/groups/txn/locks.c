@@ -184,8 +184,8 @@ static void handle_slice_request(nd_engine *e, const vshard_request *req)
     deferred_cmd *waiting = find_waiting_lock_request(e, req->vshard, req->vshard, &tx);
     if (!waiting && barrier)
         waiting = find_waiting_lock_request(e, barrier - 1u, req->vshard, &tx);
-    if (waiting && !deferred_is_past_deadline(e, waiting)) { /* cancel the queued lock request by expiring it */
-        waiting->start_ms = (uint32_t)(e->now_us / 1000) - INT32_MAX / 2; /* the deadline may yet grow */
+    if (waiting && !waiting->is_cancelled) {
+        waiting->is_cancelled = true;
         deliver_error(e, &waiting->req.to, e->texts[ND_TEXT_TRYAGAIN]);
     }
     if (g && !holds_leader_lease(g)) { /* a newer leader may hold the lock without this worker knowing */

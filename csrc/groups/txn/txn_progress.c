@@ -228,8 +228,8 @@ void txn_progress_report(nd_engine *e)
     for (uint32_t vshard = e->vshard_first; vshard <= e->vshard_last && e->locked_n; vshard++) {
         const vshard_lock *v = &e->locks->v[vshard];
         for (deferred_cmd *k = v->first; k; k = k->next)
-            if (k->req.row != e->lock_row || !deferred_is_past_deadline(e, k)) /* otherwise it was cancelled */
-                progress_renew(e, &k->req.to, &k->start_ms, lock_moved_ms(e, vshard));
+            if (!k->is_cancelled)
+                deadline_renew(e, &k->req.to, lock_moved_ms(e, vshard));
     }
     renew_transactions(e);
 }
