@@ -89,12 +89,6 @@ static inline bool progress_is_overdue(const nd_engine *e, const dest *to, uint3
            timeout_has_elapsed(progress_client_start_ms(e, to, start_ms), (uint32_t)progress_now_ms(e),
                                e->waits.timeouts.last_notice_ms);
 }
-/* Whether the node that has forwarded a write may have answered it with UNKNOWN, while it has waited here since start_ms. */
-static inline bool progress_sender_may_have_given_up(const nd_engine *e, const dest *to, uint32_t start_ms)
-{
-    return (to->src & SRC_REMOTE) &&
-           timeout_has_elapsed(start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.locks_ms);
-}
 /* Takes a notice for a command of this worker's own clients or calls. */
 void progress_restart_deadline(nd_engine *e, const dest *to, uint8_t notice);
 #endif

@@ -122,7 +122,6 @@ static void enqueue_txn(nd_engine *e, txn *t)
     *link = t;
     e->txns->last = t->next ? e->txns->last : t;
     deadline_begin(e, &t->to);
-    t->start_ms = (uint32_t)progress_now_ms(e);
     e->gathered_bytes += t->size;
     e->pending++;
 }
@@ -134,7 +133,7 @@ void txns_report_progress(nd_engine *e)
         for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++)
             if (group_set_contains(&t->groups, i) && batches_moved_ms(e, &e->groups[i]) < moved_ms)
                 moved_ms = batches_moved_ms(e, &e->groups[i]);
-        progress_renew(e, &t->to, &t->start_ms, moved_ms);
+        deadline_renew(e, &t->to, moved_ms);
     }
 }
 
@@ -237,7 +236,7 @@ void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
 static void dequeue_txn(nd_engine *e, txn *before, txn *t)
 {
     ND_ASSERT((before ? before->next : e->txns->first) == t);
-    progress_renew(e, &t->to, &t->start_ms, progress_now_ms(e));
+    deadline_renew(e, &t->to, progress_now_ms(e));
     e->gathered_bytes -= t->size; /* once it is logged, the log entry's size counts instead */
     *(before ? &before->next : &e->txns->first) = t->next;
     if (e->txns->last == t)
@@ -459,18 +458,13 @@ static bool needs_other_leader(const nd_engine *e, const txn *t)
     return false;
 }
 
-/* Whether the client may have had UNKNOWN for what has waited since start_ms, and sent more commands for its slot. */
-static bool may_have_timed_out(const nd_engine *e, uint32_t start_ms)
-{
-    return timeout_has_elapsed(start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.last_notice_ms);
-}
-
 /* Transactions go first in an append. But a batch cannot drop a write that has timed out, so runs must follow it. */
 static bool has_overdue_batch(const nd_engine *e, uint32_t number)
 {
     const group *g = &e->groups[number];
     const batch *oldest = g->sealed ? g->sealed : g->open;
-    return oldest && may_have_timed_out(e, oldest->start_ms);
+    return oldest &&
+           timeout_has_elapsed(oldest->start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.last_notice_ms);
 }
 
 /* Decides which groups keep their other writes out of the append, once its transactions are chosen. */
@@ -511,11 +505,11 @@ static void build_batch_log_records(nd_engine *e, const txn_append *a, const sea
 /* The error for a transaction that has waited too long or needs several leaders, or NULL. */
 static const char *refusal_of_queued_txn(nd_engine *e, txn *t, bool alone)
 {
-    if (!alone && progress_is_overdue(e, &t->to, t->start_ms) && needs_other_leader(e, t))
+    if (!alone && deadline_is_overdue(e, &t->to) && needs_other_leader(e, t))
         return e->texts[ND_TEXT_DEPOSED];
     if (t->wide && !alone)
         return TXN_DISTRIBUTED;
-    if (may_have_timed_out(e, t->start_ms) || progress_sender_may_have_given_up(e, &t->to, t->start_ms))
+    if (deadline_is_overdue(e, &t->to))
         return e->texts[ND_TEXT_TRYAGAIN];
     return NULL;
 }
@@ -645,7 +639,8 @@ void txns_forward_to_new_leader(nd_engine *e, batch *b)
     while (b->txns) {
         txn *t = b->txns;
         b->txns = t->next;
-        if (txn_may_forward(&t->to) && !progress_is_overdue(e, &t->to, b->start_ms))
+        if (txn_may_forward(&t->to) &&
+            (t->to.src & SRC_REMOTE || !deadline_is_overdue(e, &t->to))) /* its sender decides */
             defer_or_forward(e, t, e->groups[b->group].first);
         else
             deliver_error(e, &t->to, e->texts[ND_TEXT_DEPOSED]);

@@ -15,7 +15,6 @@ typedef struct txn {
     uint32_t locked; /* a vShard whose lock the transaction must wait for, or ND_VSHARD_NONE */
     uint32_t away;   /* a vShard to whose leader the transaction must be forwarded, or ND_VSHARD_NONE */
     lock_waits waits;
-    uint32_t start_ms;             /* start of its deadline in the queue (clients/progress.h) */
     uint32_t any_flags, all_flags; /* the ND_CMD_* that some of its commands have, and that all have */
     bool writes, needs_space;
     bool wide;        /* the transaction writes to more than one group */
