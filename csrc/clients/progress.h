@@ -1,7 +1,7 @@
 /* progress.h: the deadline of a command measures a lack of progress.
  *
  * The client's worker fails a command that it has heard nothing of for deadline_ms. Every queue in which a command can
- * wait records when it last moved, and calls progress_renew for its commands at each tick and as they leave. That sends
+ * wait records when it last moved, and calls deadline_renew for its commands at each tick and as they leave. That sends
  * a notice to those that have waited for a while, if the queue has moved meanwhile. Commands that finish soon cost none.
  *
  * A notice travels like the command's reply, any number of times before it, and restarts the deadline at each hop.
@@ -75,11 +75,6 @@ void deadline_renew(nd_engine *e, const dest *to, uint64_t moved_ms);
 /* Restarts a wait that began at *start_ms, in a queue that last moved at moved_ms, if a notice is due. Returns true if
  * so, and the caller must send it. A wait beyond the deadline sets e->waits.backlog.has_overdue. */
 bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms);
-static inline void progress_renew(nd_engine *e, const dest *to, uint32_t *start_ms, uint64_t moved_ms)
-{
-    if (progress_restart_wait(e, start_ms, moved_ms))
-        progress_send(e, to, PROGRESS_MADE);
-}
 /* Whether a client of this node may have got UNKNOWN for a command that has waited since start_ms. Its next read must
  * settle the outcome, so the command must not go to another leader. A sender on another node decides that itself.
  * For a client's write, only the notices that were sent in time count, whatever its queues think. */

@@ -661,7 +661,7 @@ static void leave_member_in_doubt(nd_engine *e, const dist_txn *s, batch_member 
     }
     m->answered = true;
     e->pending--;
-    coordinator_ask_successor(e, m, &(doubtful_write){m->own_tag, s->listed_us, (uint32_t)m->began_ms});
+    coordinator_ask_successor(e, m, &(doubtful_write){m->own_tag, s->listed_us});
 }
 
 void txn_batch_on_coordinator_resign(nd_engine *e, dist_txn *s)

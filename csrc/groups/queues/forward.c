@@ -174,7 +174,7 @@ static remote *next_hop(nd_engine *e, const group *g)
         return NULL; /* it is handing over, and may keep the group */
     if (leader && leader->up)
         return takes_commands(leader) ? leader : NULL;
-    if (!g->leader && !timeout_has_elapsed(g->away.first->start_ms, now_ms, ASK_OTHERS_MS))
+    if (!g->leader && !deadline_has_elapsed(e, &g->away.first->req.to, ASK_OTHERS_MS))
         return NULL; /* most likely no leader has been elected yet */
     for (uint32_t i = 0; i < e->remotes_n; i++) {
         remote *r = &e->remotes[(now_ms / ASK_OTHERS_MS + i) % e->remotes_n];
@@ -217,8 +217,8 @@ static void abandon_commands(nd_engine *e, group *g, uint32_t member)
             continue;
         }
         /* The failover gets a whole deadline, even if the old leader was slow before it failed. */
-        progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
-        if (is_guest(k) || (!k->tag && (is_write(k) || progress_is_overdue(e, &k->req.to, k->start_ms)))) {
+        deadline_renew(e, &k->req.to, progress_now_ms(e));
+        if (is_guest(k) || (!k->tag && (is_write(k) || deadline_is_overdue(e, &k->req.to)))) {
             forward_queue_append(&lost, forward_queue_remove(e, g, before, k));
             continue;
         }
@@ -243,7 +243,7 @@ static void review_for_new_leader(nd_engine *e, group *g)
 {
     g->away.reviewed = g->term;
     for (forward_cmd *k = g->away.first; k; k = k->next)
-        progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
+        deadline_renew(e, &k->req.to, progress_now_ms(e));
     abandon_commands(e, g, 0);
 }
 
@@ -286,13 +286,13 @@ static void send_queued_commands(nd_engine *e, group *g, remote *r)
         if (split_outdates_command(g, k->req.row, &k->req.to)) {
             split_refuse_outdated_command(e, g, &remove_command(e, g, k)->req.to);
             free(k);
-        } else if (is_write(k) && !k->is_step && progress_is_overdue(e, &k->req.to, k->start_ms)) {
+        } else if (is_write(k) && !k->is_step && deadline_is_overdue(e, &k->req.to)) {
             deliver_error(e, &remove_command(e, g, k)->req.to,
                           e->texts[ND_TEXT_TRYAGAIN]); /* this worker was stalled */
             free(k);
         } else {
             if (is_write(k) && !k->is_step) /* its leader gives it a whole deadline */
-                progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
+                deadline_renew(e, &k->req.to, progress_now_ms(e));
             send_command(e, g, r, k);
         }
     }
@@ -361,7 +361,6 @@ void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req,
         return;
     }
     forward_cmd *k = forward_queue_copy(e, req);
-    k->start_ms = write->start_ms;
     k->id = (uint32_t)write->tag;
     k->tag = write->tag;
     k->sent_us = write->sent_us;
@@ -400,8 +399,6 @@ static void requeue_command(nd_engine *e, const batch *b, const op *o)
     if (!k)
         return;
     MARK("batch-requeued");
-    k->start_ms = b->start_ms;
-    progress_renew(e, &o->to, &k->start_ms, progress_now_ms(e));
     append_unsent(&vshard_group(e, o->vshard)->away, k); /* a split may have moved the vShard */
 }
 
@@ -411,7 +408,7 @@ void forward_requeue_batch(nd_engine *e, const batch *b, enum forward_outcome ou
         release_pending_op(e, b, o);
         if (o->to.src & SRC_REMOTE)
             (outcome == NOT_LEADER ? forward_reply_not_leader : forward_reply_leadership_lost)(e, &o->to);
-        else if (o->to.patient && !progress_is_overdue(e, &o->to, b->start_ms))
+        else if (o->to.patient && !deadline_is_overdue(e, &o->to))
             requeue_command(e, b, o);
         else
             deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);

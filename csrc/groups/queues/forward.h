@@ -48,7 +48,6 @@ enum forward_state { FORWARD_QUEUED, FORWARD_SENT, FORWARD_IN_DOUBT };
 typedef struct forward_cmd {
     struct forward_cmd *next;
     enum forward_state state;
-    uint32_t start_ms;
     /* These describe its latest sending. */
     uint32_t id;
     uint32_t member, leader; /* its receiver, and the leader as far as it was known */
@@ -64,7 +63,6 @@ void forward_init(nd_engine *e);
 void forward_enqueue(nd_engine *e, group *g, const vshard_request *req);
 typedef struct doubtful_write { /* one that this worker has proposed, with a tag of its own, before it lost the group */
     uint64_t tag, sent_us;
-    uint32_t start_ms; /* of its deadline */
 } doubtful_write;
 void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req, const doubtful_write *write);
 /* Requeues, for the next leader, the commands of a batch that the log has declined or another leader has overwritten.

@@ -41,8 +41,7 @@ forward_cmd *forward_queue_copy(nd_engine *e, const vshard_request *req)
 {
     forward_cmd *k = request_store(e, req, offsetof(forward_cmd, req));
     if (k) {
-        k->start_ms = progress_client_start_ms(e, req->to, (uint32_t)progress_now_ms(e));
-        progress_renew(e, req->to, &k->start_ms, progress_now_ms(e));
+        deadline_renew(e, &k->req.to, progress_now_ms(e));
         k->is_step = is_step(e, req);
     }
     return k;
@@ -64,7 +63,7 @@ forward_cmd *forward_queue_find_sent(away *a, uint32_t id)
 
 void forward_queue_return(nd_engine *e, group *g, forward_cmd *k)
 {
-    if (progress_is_overdue(e, &k->req.to, k->start_ms)) {
+    if (deadline_is_overdue(e, &k->req.to)) {
         forward_queue_remove(e, g, g->away.cursor, k);
         deliver_error(e, &k->req.to, e->texts[ND_TEXT_DEPOSED]);
         free(k);

@@ -23,18 +23,12 @@ static void deliver_forwarded_reply(nd_engine *e, const forward_cmd *k, remote *
     }
 }
 
-static void relay_progress_notice(nd_engine *e, forward_cmd *k, uint8_t notice)
-{
-    k->start_ms = (uint32_t)progress_start_ms(e, notice);
-    progress_send(e, &k->req.to, notice);
-}
-
 static void redirect_to_coordinator(nd_engine *e, forward_cmd *k, const nd_arg *found)
 {
     vshard_request req;
     nd_arg *argv = request_load(&k->req, &req);
-    progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
-    if (progress_is_overdue(e, &k->req.to, k->start_ms))
+    deadline_renew(e, &k->req.to, progress_now_ms(e));
+    if (deadline_is_overdue(e, &k->req.to))
         deliver_error(e, &k->req.to, e->texts[ND_TEXT_DEADLINE]);
     else
         coordinator_submit_returned(e, &req, found);
@@ -91,7 +85,7 @@ bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n
     away *a = &g->away;
     forward_cmd *k = forward_queue_find_sent(a, get32(q)); /* NULL if its client has had an error, as at its deadline */
     if (k && outcome == ANSWERED && !from->begun.len && is_progress_notice(reply.ptr, reply.len))
-        relay_progress_notice(e, k, reply.ptr[0]);
+        progress_send(e, &k->req.to, reply.ptr[0]);
     else if (k)
         take_reply(e, g, from, k, outcome, &reply);
     remote_drop_partial_reply(from);
@@ -137,7 +131,7 @@ void forward_take_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t 
     if (!k || k->state != FORWARD_IN_DOUBT)
         return;
     if (is_progress_notice(p, n)) {
-        relay_progress_notice(e, k, p[0]);
+        progress_send(e, &k->req.to, p[0]);
         return;
     }
     if (!n || p[0] == '-') { /* the next tick asks again */
@@ -164,10 +158,10 @@ static void fail_command(nd_engine *e, group *g, forward_cmd *before, forward_cm
 }
 
 /* Returns the first command that has waited for wait_ms, or NULL, and sets *before to its predecessor. */
-static forward_cmd *first_overdue_command(const group *g, uint32_t now_ms, uint32_t wait_ms, forward_cmd **before)
+static forward_cmd *first_overdue_command(const nd_engine *e, const group *g, uint32_t wait_ms, forward_cmd **before)
 {
     forward_cmd *k = g->away.first;
-    for (*before = NULL; k && !timeout_has_elapsed(k->start_ms, now_ms, wait_ms); k = k->next)
+    for (*before = NULL; k && !deadline_has_elapsed(e, &k->req.to, wait_ms); k = k->next)
         *before = k;
     return k;
 }
@@ -187,9 +181,9 @@ static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
 {
     for (forward_cmd *k = g->away.first; k; k = k->next) {
         /* A grace period ends with the term, as its leader may be gone. */
-        if (k->term != g->term && !timeout_has_elapsed(k->start_ms, now_ms, 0))
-            k->start_ms = now_ms;
-        progress_renew(e, &k->req.to, &k->start_ms, command_moved_ms(e, g, k));
+        if (k->term != g->term && !deadline_has_elapsed(e, &k->req.to, 0))
+            renewals_record(&e->renewals, &k->req.to, now_ms);
+        deadline_renew(e, &k->req.to, command_moved_ms(e, g, k));
     }
 }
 
@@ -200,7 +194,7 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
     for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++) {
         group *g = &e->groups[i];
         report_progress(e, g, now_ms);
-        for (forward_cmd *before, *k; (k = first_overdue_command(g, now_ms, wait_ms, &before));) {
+        for (forward_cmd *before, *k; (k = first_overdue_command(e, g, wait_ms, &before));) {
             const uint32_t kind = k->state == FORWARD_QUEUED ? ND_TEXT_CLUSTERDOWN
                                   : is_write(k)              ? ND_TEXT_UNKNOWN
                                                              : ND_TEXT_DEADLINE;

@@ -19,7 +19,7 @@ typedef struct question {
     uint64_t tag;
     uint64_t term;    /* the group's, when the question came */
     uint64_t barrier; /* the number of the newest batch by then */
-    uint32_t vshard, start_ms;
+    uint32_t vshard;
 } question;
 
 typedef struct closed_tags { /* a sender's tags up to `last`, in one term of a group */
@@ -78,7 +78,8 @@ bool questions_handle_request(nd_engine *e, const vshard_request *req)
         close_tags(e, &about);
     question *q = malloc(sizeof *q);
     ND_ASSERT(q);
-    *q = (question){NULL, *req->to, about.last, term, e->batches_n, req->vshard, (uint32_t)progress_now_ms(e)};
+    *q = (question){NULL, *req->to, about.last, term, e->batches_n, req->vshard};
+    deadline_begin(e, &q->to);
     *(all->first ? all->end : &all->first) = q;
     all->end = &q->next;
     e->pending++;
@@ -89,7 +90,7 @@ static bool can_never_answer(const nd_engine *e, const question *q)
 {
     const group *g = vshard_group(e, q->vshard);
     return !g->leads || g->term != q->term || g->halted || g->stopped_at || disk_damage_in_group(e, g) ||
-           timeout_has_elapsed(q->start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.forget_ms);
+           deadline_has_elapsed(e, &q->to, e->waits.timeouts.forget_ms);
 }
 
 static bool can_answer(nd_engine *e, question *q)
@@ -97,7 +98,7 @@ static bool can_answer(nd_engine *e, question *q)
     const group *g = vshard_group(e, q->vshard);
     uint64_t moved_ms = 0;
     if (q->vshard == ND_COORDINATOR_VSHARD && commit_receipts_are_due(e, q->tag, &moved_ms)) {
-        progress_renew(e, &q->to, &q->start_ms, moved_ms);
+        deadline_renew(e, &q->to, moved_ms);
         return false;
     }
     return !group_has_batch_up_to(g, q->barrier) && holds_leader_lease(g);

@@ -15,6 +15,7 @@ batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest 
     ND_ASSERT(m);
     *m = (batch_member){
         .to = *to, .writes = true, .began_ms = dist_txn_now(e), .held_bytes = size, .allocated = sizeof *m + size};
+    deadline_begin(e, &m->to);
     m->ask = txn_request_copy(ask, (uint8_t *)(m + 1));
     e->gathered_bytes += m->held_bytes;
     return m;
