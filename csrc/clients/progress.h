@@ -4,6 +4,7 @@
  * wait records when it last moved, and calls deadline_renew for its commands at each tick and as they leave. That sends
  * a notice to those that have waited for a while, if the queue has moved meanwhile. Commands that finish soon cost none.
  *
+ * A request has one deadline, which it takes from queue to queue in its `dest`. Only a notice restarts it.
  * A notice travels like the command's reply, any number of times before it, and restarts the deadline at each hop.
  */
 #ifndef ND_PROGRESS_H
@@ -38,11 +39,6 @@ static inline bool timeout_has_elapsed(uint32_t start_ms, uint32_t now_ms, uint3
 static inline uint64_t progress_now_ms(const nd_engine *e) { return e->now_us / 1000; }
 /* Returns a time as dest.start_ms has it, which is never 0. */
 static inline uint32_t progress_dest_start_ms(uint32_t start_ms) { return start_ms ? start_ms : UINT32_MAX; }
-/* Returns when the deadline of a client's write began at the client's worker, or `otherwise_ms` for other requests. */
-static inline uint32_t progress_client_start_ms(const nd_engine *e, const dest *to, uint32_t otherwise_ms)
-{
-    return to->src & SRC_REMOTE || !to->start_ms ? otherwise_ms : renewals_start_ms(&e->renewals, to);
-}
 
 /* ---- a request's deadline ---- */
 
@@ -75,15 +71,6 @@ void deadline_renew(nd_engine *e, const dest *to, uint64_t moved_ms);
 /* Restarts a wait that began at *start_ms, in a queue that last moved at moved_ms, if a notice is due. Returns true if
  * so, and the caller must send it. A wait beyond the deadline sets e->waits.backlog.has_overdue. */
 bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms);
-/* Whether a client of this node may have got UNKNOWN for a command that has waited since start_ms. Its next read must
- * settle the outcome, so the command must not go to another leader. A sender on another node decides that itself.
- * For a client's write, only the notices that were sent in time count, whatever its queues think. */
-static inline bool progress_is_overdue(const nd_engine *e, const dest *to, uint32_t start_ms)
-{
-    return !(to->src & SRC_REMOTE) &&
-           timeout_has_elapsed(progress_client_start_ms(e, to, start_ms), (uint32_t)progress_now_ms(e),
-                               e->waits.timeouts.last_notice_ms);
-}
 /* Takes a notice for a command of this worker's own clients or calls. */
 void progress_restart_deadline(nd_engine *e, const dest *to, uint8_t notice);
 #endif

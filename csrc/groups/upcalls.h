@@ -23,9 +23,8 @@ void dispatch_txn_request(nd_engine *e, const vshard_request *req);
 
 /* ---- coordinator/intake.c ---- */
 
-/* Submits a request again that has failed without locks. A read keeps its deadline, which began at began_ms. */
-void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
-                                   uint64_t began_ms);
+/* Submits a request again that has failed without locks. */
+void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to);
 /* Submits a transaction or script that its group's leader has returned (forward_reply_needs_coordinator). */
 void coordinator_submit_returned(nd_engine *e, const vshard_request *req, const nd_arg *found);
 

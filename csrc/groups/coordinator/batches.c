@@ -127,12 +127,10 @@ static void divide_member(nd_engine *e, batch_member *m)
     m->needs_space = shares_need_space(&encoded);
 }
 
-static batch_member *batch_member_from_commands(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
-                                                uint64_t began_ms)
+static batch_member *batch_member_from_commands(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
     batch_member *m = batch_member_new(e, ask, to);
     m->writes = writes;
-    m->began_ms = began_ms;
     divide_member(e, m);
     for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++) {
         bit_set(m->vshards.bits, h->vshard);
@@ -156,9 +154,9 @@ static bool conflicts_with(const batch_uses *u, const batch_member *m)
 
 /* ---- the queue ---- */
 
-void txn_batches_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
+void txn_batches_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
-    batch_member *m = batch_member_from_commands(e, ask, writes, to, began_ms);
+    batch_member *m = batch_member_from_commands(e, ask, writes, to);
     ND_ASSERT(m->size > 0);
     if (m->size <= TXN_BYTES_MAX) {
         txn_batches_add(e, m);
@@ -198,7 +196,7 @@ void txn_batches_forward(nd_engine *e)
         next = m->next;
         e->pending--;
         const nd_arg found = bytes_view(&m->found);
-        if (progress_is_overdue(e, &m->to, (uint32_t)m->began_ms))
+        if (deadline_is_overdue(e, &m->to))
             deliver_error(e, &m->to, e->texts[ND_TEXT_DEPOSED]);
         else if (m->call)
             coordinator_submit_script(e, m->call, m->found.p ? &found : NULL, &m->to);
@@ -471,7 +469,7 @@ static void answer_from_results(nd_engine *e, dist_txn *s, batch_member *m)
         fail_batch_member(e, m, e->texts[ND_TEXT_UNKNOWN]);
     } else if (lost) {
         m->answered = true; /* its copy takes its place in e->pending */
-        requeue_at_front(e, batch_member_from_commands(e, &m->ask, false, &m->to, m->began_ms));
+        requeue_at_front(e, batch_member_from_commands(e, &m->ask, false, &m->to));
     } else if (m->ask.divided) {
         reply_to_member(e, m, results->p, results->len);
     } else {

@@ -32,7 +32,7 @@
 #include "groups/txn/participants.h"
 
 /* Queues a transaction whose route is ROUTE_COMMAND_BATCH (route.h). */
-void txn_batches_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms);
+void txn_batches_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to);
 void txn_batches_start(nd_engine *e);   /* starts batches for the queued transactions that nothing blocks */
 void txn_batches_forward(nd_engine *e); /* forwards the queued transactions to the new coordinator */
 void txn_batches_free(nd_engine *e);    /* frees the queued transactions */

@@ -114,7 +114,7 @@ static void stop_coordinating(nd_engine *e)
             txn_batch_on_coordinator_resign(e, s);
         } else if (!s->answered && dist_txn_may_commit(s)) {
             dist_txn_fail(e, s, e->texts[ND_TEXT_UNKNOWN]);
-        } else if (!s->answered && progress_is_overdue(e, &s->to, (uint32_t)s->began_ms)) {
+        } else if (!s->answered && deadline_is_overdue(e, &s->to)) {
             dist_txn_fail(e, s, e->texts[ND_TEXT_DEPOSED]);
         } else if (!s->answered) {
             dist_txn_mark_answered(e, s);
@@ -659,7 +659,7 @@ bool coordinator_handle_request(nd_engine *e, const vshard_request *req)
     } else if (req->row == e->spread_row) {
         const txn_request asked = txn_decode_request(req->argv, req->argc);
         if (req->argv[1].ptr[4] & READ_FAILED)
-            coordinator_submit_with_locks(e, &asked, false, req->to, dist_txn_now(e));
+            coordinator_submit_with_locks(e, &asked, false, req->to);
         else
             coordinator_submit(e, &asked, req->argv[1].ptr[4] & REQUEST_WRITES, req->to);
     } else {

@@ -38,7 +38,6 @@ typedef struct submission {
     const txn_request *ask;
     const dest *to;
     bool writes, needs_locks;
-    uint64_t began_ms; /* the start of its deadline */
 } submission;
 
 /* Returns the undeclared key that a single script is known to need, or an empty one. */
@@ -100,7 +99,6 @@ static void enqueue_for_script_batch(nd_engine *e, const submission *it)
 static dist_txn *begin_with_participants(nd_engine *e, const submission *it, bool by_worker)
 {
     dist_txn *s = dist_txn_begin(e, it->ask, it->writes, it->to);
-    s->began_ms = it->began_ms;
     s->by_worker = by_worker;
     const size_t size = participants_assign_commands(e, s);
     if (size > TXN_BYTES_MAX || s->error[0])
@@ -153,7 +151,7 @@ static void start_on_route(nd_engine *e, const submission *it)
         enqueue_for_script_batch(e, it);
         break;
     case ROUTE_COMMAND_BATCH:
-        txn_batches_enqueue(e, it->ask, it->writes, it->to, it->began_ms);
+        txn_batches_enqueue(e, it->ask, it->writes, it->to);
         break;
     case ROUTE_UNBATCHED:
         if (!may_log_request(e, it->to))
@@ -169,12 +167,12 @@ static void start_on_route(nd_engine *e, const submission *it)
 
 void coordinator_submit(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
-    start_on_route(e, &(submission){ask, to, writes, false, dist_txn_now(e)});
+    start_on_route(e, &(submission){ask, to, writes, false});
 }
 
-void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
+void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
-    start_on_route(e, &(submission){ask, to, writes, true, began_ms});
+    start_on_route(e, &(submission){ask, to, writes, true});
 }
 
 /* Returns the transaction of one script, whose bytes are in `command`. */
@@ -200,7 +198,7 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
 {
     bytes command = {0};
     const txn_request ask = encode_script(e, call, found, &command);
-    start_on_route(e, &(submission){&ask, to, true, false, dist_txn_now(e)});
+    start_on_route(e, &(submission){&ask, to, true, false});
     free(command.p);
 }
 
@@ -222,7 +220,7 @@ void coordinator_submit_returned(nd_engine *e, const vshard_request *req, const 
 {
     if (req->row == e->exec_row) {
         const txn_request asked = txn_decode_request(req->argv, req->argc);
-        coordinator_submit_with_locks(e, &asked, true, req->to, dist_txn_now(e));
+        coordinator_submit_with_locks(e, &asked, true, req->to);
         return;
     }
     script_call call;

@@ -414,7 +414,7 @@ static void run_once(optimistic_script *o)
 static void submit_with_locks(optimistic_script *o)
 {
     record_outcome(o, false);
-    coordinator_submit_with_locks(o->e, &o->s->ask, true, &o->s->to, dist_txn_now(o->e));
+    coordinator_submit_with_locks(o->e, &o->s->ask, true, &o->s->to);
 }
 
 static void reply_to_client(optimistic_script *o)

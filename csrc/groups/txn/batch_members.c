@@ -13,8 +13,11 @@ batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest 
     cluster_gathering_count_begin(&e->coordinator->queue.cluster_gathering, e->now_us);
     batch_member *m = nd_slab_alloc(&e->coordinator->members, sizeof *m + size);
     ND_ASSERT(m);
-    *m = (batch_member){
-        .to = *to, .writes = true, .began_ms = dist_txn_now(e), .held_bytes = size, .allocated = sizeof *m + size};
+    *m = (batch_member){.to = *to,
+                        .writes = true,
+                        .began_ms = dist_txn_request_start_ms(e, to),
+                        .held_bytes = size,
+                        .allocated = sizeof *m + size};
     deadline_begin(e, &m->to);
     m->ask = txn_request_copy(ask, (uint8_t *)(m + 1));
     e->gathered_bytes += m->held_bytes;

@@ -2,6 +2,7 @@
 #include "groups/txn/participants.h"
 
 #include "clients/conn.h"
+#include "clients/progress.h"
 #include "engine/entry.h"
 #include "groups/queues/parking.h"
 
@@ -111,6 +112,12 @@ static void grow_txn_table(coordinator *all)
     all->cap = cap;
 }
 
+uint64_t dist_txn_request_start_ms(const nd_engine *e, const dest *to)
+{
+    const int64_t waited_ms = serial_distance((uint32_t)dist_txn_now(e), deadline_start_ms(e, to));
+    return dist_txn_now(e) - (waited_ms > 0 && (uint64_t)waited_ms <= dist_txn_now(e) ? (uint64_t)waited_ms : 0);
+}
+
 dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
     coordinator *all = e->coordinator;
@@ -121,7 +128,8 @@ dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, cons
     do
         all->last_id = all->last_id % (CONN_CALL - 1) + 1;
     while (all->v[all->last_id & (all->cap - 1)]);
-    *s = (dist_txn){.id = all->last_id, .to = *to, .writes = writes, .began_ms = dist_txn_now(e)};
+    *s = (dist_txn){.id = all->last_id, .to = *to, .writes = writes, .began_ms = dist_txn_request_start_ms(e, to)};
+    deadline_begin(e, &s->to);
     s->ask = txn_request_copy(ask, dist_txn_buffers(s));
     s->size = ask->commands.len + ask->watches.len;
     take_spare_array(&all->spares[false], s);

@@ -126,6 +126,9 @@ static inline uint64_t dist_txn_deadline(const nd_engine *e, uint64_t began_ms)
     return began_ms + e->waits.timeouts.locks_ms;
 }
 
+/* Returns the time from which the coordinator counts for a request that it takes. A grace period does not lengthen its
+ * wait for locks. */
+uint64_t dist_txn_request_start_ms(const nd_engine *e, const dest *to);
 /* Creates a transaction with a copy of `ask`. The transaction counts in e->pending until its client has a reply. */
 dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, const dest *to);
 dist_txn *dist_txn_find(const nd_engine *e, uint32_t id); /* returns NULL if the transaction was freed */

@@ -44,7 +44,7 @@ void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
 /* Submits an optimistic read again as a transaction that takes locks. */
 static void read_under_locks(nd_engine *e, dist_txn *s)
 {
-    coordinator_submit_with_locks(e, &s->ask, false, &s->to, s->began_ms);
+    coordinator_submit_with_locks(e, &s->ask, false, &s->to);
     dist_txn_forget(e, s);
 }
 
