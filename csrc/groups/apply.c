@@ -55,6 +55,7 @@ static void run_group_step(nd_engine *e, const nd_cmdrow *row, group *g, uint32_
     vshard_step step;
     ND_ASSERT(argc <= GROUP_STEP_ARGS_MAX);
     memcpy(argv, e->argv, argc * sizeof *argv);
+    locks_prefetch_group_step(e, walk_group_step(e, row, argv), g->rows_end);
     reply->len = 0;
     nd_reply_raw(reply, &(uint8_t){GROUP_STEP_REPLY}, 1);
     for (step_walk w = walk_group_step(e, row, argv); !e->fatal && next_vshard_step(&w, &step);) {

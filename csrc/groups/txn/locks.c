@@ -667,15 +667,20 @@ static void list_rows_of_step(nd_engine *e, uint32_t vshard, nd_arg commands, nd
 void locks_list_rows_for_prefetch(nd_engine *e, const batch *b, nd_prefetch_list *rows)
 {
     for (const op *o = b->ops; o < b->ops + b->n_ops; o++) {
-        vshard_step step;
         if (o->row == e->lock_row)
             list_rows_of_step(e, o->vshard, (nd_arg){0}, rows);
         else if (o->row == e->slice_row)
             list_rows_of_step(e, o->vshard, batch_request_of(e, b, o).argv[2], rows);
-        else if (is_group_step(e, o->row))
-            for (step_walk w = walk_group_step(e, o->row, batch_request_of(e, b, o).argv); next_vshard_step(&w, &step);)
-                list_rows_of_step(e, step.vshard, w.has_slices ? step.encoded : (nd_arg){0}, rows);
     }
+}
+
+void locks_prefetch_group_step(nd_engine *e, step_walk w, uint32_t end)
+{
+    nd_prefetch_list rows;
+    rows.n = 0;
+    for (vshard_step step; next_vshard_step(&w, &step) && step.vshard < end;)
+        list_rows_of_step(e, step.vshard, w.has_slices ? step.encoded : (nd_arg){0}, &rows);
+    nd_store_prefetch_list(&rows);
 }
 
 /* Call when a lock request or slice has been applied. The stored lock `held` becomes the in-memory state, unless a lock

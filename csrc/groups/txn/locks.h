@@ -51,4 +51,6 @@ void locks_tick(nd_engine *e); /* asks the coordinator for the outcome of transa
 bool locks_handle_request(nd_engine *e, const vshard_request *req);
 /* Lists the rows that a batch's lock requests and slices will use, before it is applied. */
 void locks_list_rows_for_prefetch(nd_engine *e, const batch *b, nd_prefetch_list *rows);
+/* Prefetches the rows that a group step will use in the vShards before `end`. Overwrites e->argv. */
+void locks_prefetch_group_step(nd_engine *e, step_walk w, uint32_t end);
 #endif
