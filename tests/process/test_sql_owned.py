@@ -579,7 +579,8 @@ def test_definitions_take_expressions_in_duckdbs_syntax(client):
 def test_missing_features_are_refused_by_name(client):
     for text, name in {
         "CREATE TRIGGER g AFTER INSERT ON t EXECUTE FUNCTION f()": "triggers",
-        "DO 'BEGIN NULL; END'": "procedures",
+        "DO 'BEGIN COMMIT; END'": "COMMIT",
+        "DO 'BEGIN CREATE RULE r AS ON DELETE TO t DO NOTHING; EXCEPTION WHEN OTHERS THEN NULL; END'": "rules",
         "CREATE DOMAIN d AS int": "CREATE DOMAIN",
         "CREATE SEQUENCE s CYCLE": "CYCLE",
         'CREATE TABLE t (a text COLLATE "de_DE")': "COLLATE",

@@ -43,7 +43,8 @@ class Kind(Enum):
     COPY = ("COPY",), Trait.WRITES_ROWS | Trait.IS_EXTENDED
     TRUNCATE = ("TRUNCATE",), Trait.WRITES_ROWS
     CREATE_OR_ALTER = ("CREATE", "ALTER"), Trait.DEFINES | Trait.IS_EXTENDED
-    OTHER_DEFINITION = ("DROP", "REINDEX", "COMMENT", "DO"), Trait.DEFINES
+    OTHER_DEFINITION = ("DROP", "REINDEX", "COMMENT"), Trait.DEFINES
+    DO = ("DO",), Trait.DEFINES
     CREATE_DATABASE = ("CreatedbStmt",), Trait.DEFINES
     DROP_DATABASE = ("DropdbStmt",), Trait.DEFINES
     DEFINITION_BY_QUERY = ("ViewStmt", "CreateTableAsStmt"), Trait.DEFINES

@@ -16,7 +16,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.ddl import is_built_in_type, plain_type
 from workers.engines.sql.parse.postgres import Tree
-from workers.engines.sql.parse.scanner import quote_identifier, strip_quotes, tokens
+from workers.engines.sql.parse.scanner import quote_identifier, strip_quotes
 from workers.engines.sql.parse.storage_clauses import (
     CLAUSE_FIELDS,
     COLUMN_CHANGES,
@@ -75,7 +75,6 @@ UNCOMMENTED = {"SCHEMA": "a schema", "INDEX": "an index", "TABCONSTRAINT": "a co
 UNCOMMENTED |= {"TYPE": "a type", "DATABASE": "a database", "STATISTIC_EXT": "statistics"}
 VIEWS = ("VIEW", "MATERIALIZED VIEW")
 ACTIONS = {"c": CASCADE, "n": SET_NULL, "d": SET_DEFAULT}
-UNLESS_DUPLICATE = "; EXCEPTION WHEN DUPLICATE_OBJECT THEN NULL ; END"
 TIMINGS = {  # attributes that follow a column constraint as separate nodes
     "CONSTR_ATTR_DEFERRABLE": {"deferrable": True},
     "CONSTR_ATTR_DEFERRED": {"deferrable": True, "initdeferred": True},
@@ -366,8 +365,6 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
                 False,
                 [_parse_enum_label_change(source.statement)],
             )
-        case "DoStmt", _:
-            return _parse_enum_in_do_block(_name_parts(fields["args"]))
     return None
 
 
@@ -845,15 +842,3 @@ def _parse_enum_label_change(statement: postgres.Statement) -> ChangeLabels:
     how = "RENAME" if word == "TO" else word if word in ("BEFORE", "AFTER") else "LAST"
     other = fields.get("oldVal" if how == "RENAME" else "newValNeighbor", "")
     return ChangeLabels(fields.get("newVal", ""), how, other, "skipIfNewValExists" in fields)
-
-
-def _parse_enum_in_do_block(bodies: list[str]) -> CreateTable:
-    """CREATE TYPE has no IF NOT EXISTS, so libraries put it into a block that catches the error."""
-    words = " ".join(token.text.upper() for token in tokens(bodies[0])).removesuffix(" ;")
-    if words.startswith("BEGIN CREATE TYPE ") and words.endswith(UNLESS_DUPLICATE):
-        first, *others = postgres.split_statements(bodies[0])
-        if len(others) == 2 and isinstance(
-            found := parse(first.text_between_tokens(1, len(first.tokens))), CreateTable
-        ):
-            return replace(found, unless_there=True, tag="DO")
-    raise SqlError("0A000", "procedures are not supported", "put the logic into the application")

@@ -13,9 +13,9 @@ from __future__ import annotations
 import bisect
 import functools
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 import postgast
@@ -29,6 +29,7 @@ from workers.engines.sql.schema.namespaces import missing_schema_error
 from workers.engines.sql.schema.table import NAME_BYTES_MAX
 
 Tree = dict[str, Any]
+T = TypeVar("T")
 
 SEVERAL = "42601", "only one statement can be sent at a time"
 TOO_DEEP = "54001", "the statement is nested too deeply"
@@ -284,12 +285,17 @@ def _parse_with_stack(data: bytes) -> tuple[list[Tree], SqlError | None, int]:
     each term of `1+1+…`, so a long text gets a stack that is large enough for any tree of its length."""
     if len(data) <= SHALLOW_BYTES:
         return _call_parser(data)
+    return run_with_stack(_call_parser, data)
+
+
+def run_with_stack(parser: Callable[[bytes], T], data: bytes) -> T:
+    """Raises SqlError."""
     with ThreadPoolExecutor(1) as thread, STACK_LOCK:
         usual = threading.stack_size(
             STACK_BYTES + (STACK_PER_BYTE * min(len(data), 2 * scanner.TOKENS_MAX) >> 20 << 20)
         )
         try:
-            result = thread.submit(_call_parser, data)
+            result = thread.submit(parser, data)
         except RuntimeError:
             raise SqlError("53200", "there is not enough memory to parse the statement") from None
         finally:

@@ -51,7 +51,7 @@ class _Resolver:
         if statement.verb == "CHECK":
             parts = [token_name(token) for token in statement.tokens[OBJECT_TOKEN::2]]
             yield from self._unlocated(parts, self._find(parts))
-        elif not statement.tree or statement.kind == "DoStmt":
+        elif not statement.tree:
             self._require_only_public()
         else:
             yield from self._relations()
@@ -61,7 +61,7 @@ class _Resolver:
 
     def _require_only_public(self) -> None:
         names = identifiers_in_text(self._statement.text)
-        may_create = self._statement.verb in ("CREATE", "DO") and self._schemas[:1] != [PUBLIC]
+        may_create = self._statement.verb == "CREATE" and self._schemas[:1] != [PUBLIC]
         if may_create or any(self._find([name]) or self._find([name], is_type=True) for name in names):
             raise SqlError(*UNREAD)
 

@@ -50,6 +50,7 @@ class Dispatcher:
     def __init__(self, user: str, database: str, session: Session, catalogs: CatalogCache, facts: FactSource) -> None:
         self.user, self.database, self.session, self._catalogs = user, database, session, catalogs
         self._facts = facts
+        session.run_nested = self._run_any_statement
         self._cluster_call: asyncio.Task[Any] | None = None
         self._view: CatalogView | None = None
         self._settings = SessionSettings(user, {})
@@ -81,22 +82,25 @@ class Dispatcher:
         self._asked, self._busy = self._asked + 1, True
         try:
             await self.session.wait_while_paused(text)
-            if _concerns_only_tables(text):
-                return await self.session.run_statement(text, parameters)
-            if query := effect_query(text):
-                return await self.session.effects.run_calls(query, lambda rest: self._route_statement(rest, parameters))
-            if (advisory := AdvisoryQuery(text)).calls:
-                if advisory.setting:
-                    self._settings.put(*advisory.setting)
-                    self.use_settings(self._settings)
-                return await self.session.call_advisory_lock_function(
-                    advisory, lambda query: self._query_rows(query, parameters)
-                )
-            if (signals := SignalQuery(text)).calls:
-                return await self._signal_sessions(signals, parameters)
-            return await self._route_statement(text, parameters)
+            return await self._run_any_statement(text, parameters)
         finally:
             self._busy = False
+
+    async def _run_any_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
+        if _concerns_only_tables(text):
+            return await self.session.run_statement(text, parameters)
+        if query := effect_query(text):
+            return await self.session.effects.run_calls(query, lambda rest: self._route_statement(rest, parameters))
+        if (advisory := AdvisoryQuery(text)).calls:
+            if advisory.setting:
+                self._settings.put(*advisory.setting)
+                self.use_settings(self._settings)
+            return await self.session.call_advisory_lock_function(
+                advisory, lambda query: self._query_rows(query, parameters)
+            )
+        if (signals := SignalQuery(text)).calls:
+            return await self._signal_sessions(signals, parameters)
+        return await self._route_statement(text, parameters)
 
     async def stream_query(self, text: str, take: Take) -> StatementResult:
         """Passes rows to `take` while they are computed, as a cursor does, and returns the others. A query that takes

@@ -17,7 +17,7 @@ from workers.engines.sql.ddl.schema_changes import SchemaChanger
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
-from workers.engines.sql.parse import databases, dml, owned_ddl, postgres, view_statements
+from workers.engines.sql.parse import databases, dml, owned_ddl, plpgsql, postgres, view_statements
 from workers.engines.sql.parse.effect_calls import effect_query
 from workers.engines.sql.parse.kinds import Kind, classify, executed_statement
 from workers.engines.sql.parse.locking import has_locking_clause
@@ -30,6 +30,7 @@ from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.session import explain
 from workers.engines.sql.session.databases import Databases
 from workers.engines.sql.session.definitions import Definitions
+from workers.engines.sql.session.do_blocks import Interpreter
 from workers.engines.sql.session.effects import SessionEffects
 from workers.engines.sql.session.known_settings import NEUTRAL_VALUES, WITHOUT_EFFECT, is_neutral
 from workers.engines.sql.session.large_writes import LargeWrites
@@ -88,6 +89,7 @@ class Session(SessionState):
         self._databases = Databases(self, self._change_database)
         self.effects = SessionEffects(self, self._writes, self._definitions)
         self._views = ViewStatements(self, self._definitions, self)
+        self.run_nested: Callable[[str], Awaitable[StatementResult]] = self.run_statement  # a statement of DO
         self.commit = self.effects.commit
 
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
@@ -245,6 +247,11 @@ class Session(SessionState):
 
     async def _define_by_query(self, request: Request) -> StatementResult:
         return await self._views.create(view_statements.parse(request.statement))
+
+    async def _run_do(self, request: Request) -> StatementResult:
+        self.use_postgres_dialect()
+        program, self.check_result = plpgsql.parse_do(request.statement), None
+        return await self.as_one_transaction(Interpreter(self, program, self.run_nested, self.roll_back_to_step).run)
 
     async def _refresh_view(self, request: Request) -> StatementResult:
         return await self._views.refresh(request.statement.fields)
@@ -487,6 +494,7 @@ HANDLERS: dict[Kind, Callable[[Session, Request], Awaitable[StatementResult]]] =
     Kind.CREATE_DATABASE: Session._create_database,
     Kind.DROP_DATABASE: Session._drop_database,
     Kind.DEFINITION_BY_QUERY: Session._define_by_query,
+    Kind.DO: Session._run_do,
     Kind.REFRESH: Session._refresh_view,
     Kind.CHECK: Session._run_table_statement,
     Kind.MAINTENANCE: Session._run_maintenance,
