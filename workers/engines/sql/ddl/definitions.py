@@ -93,7 +93,7 @@ from workers.engines.sql.schema.table import (
     rules_at_level,
 )
 
-PARTS_MAX = 64  # the most indexes, and the most checks, of one table
+PARTS_MAX = 128  # the most indexes, and the most checks, of one table
 ONLY_RECORDED = "the index is recorded, but no query uses it: only indexes on whole columns of all rows are built"
 SUFFIXES = {PRIMARY: "pkey", UNIQUE: "key", INDEX: "idx", REFERENCE: "fkey", CHECK: "check"}
 
@@ -203,13 +203,26 @@ class SchemaDraft:
             noun = table.object_kind_name
         self.require_definition(name, noun)
         if not new:
-            return [(name, one) for one in statement.actions]
+            return [(name, step) for one in statement.actions for step in self._without_using_index(name, one)]
         table = self.require_owned_table(name)
         new = name_beside(table, new)
         if new.lower() == name.lower() and new != name:  # the two names cannot exist together
             interim = name_beside(table, f"renaming {table.origin}")
             return [(name, Rename(interim)), (interim, Rename(new))]
         return [(name, Rename(new))]
+
+    def _without_using_index(self, name: str, action: Action) -> list[Action]:
+        """A constraint with USING INDEX replaces that index by its own."""
+        if not (isinstance(action, Constraint) and action.index):
+            return [action]
+        table = self.require_owned_table(name)
+        if action.index not in table.index_names:
+            raise SqlError("42704", f'index "{action.index}" does not exist')
+        index = find_index(table, action.index)
+        if not (index and index.is_unique and index.purpose == INDEX) or index.is_computed or index.directions:
+            raise SqlError("42809", f'"{action.index}" is not a plain unique index')
+        constraint = replace(action, name=action.name or index.name, columns=index.columns, index="")
+        return [DropAction("INDEX", index.name, False, False), constraint]
 
     def require_definition(self, name: str, noun: str) -> Table:
         """The definition, if it is a table, a sequence or a type as the statement says."""
@@ -661,6 +674,8 @@ class SchemaDraft:
 
     def _add_constraint(self, table: Table, wanted: Constraint, is_new: bool) -> None:
         """Adds a constraint or an index. `is_new` says that the table has no rows yet."""
+        if wanted.index:
+            raise unsupported_error("USING INDEX in a new table")
         if wanted.unless_there and self._relation_like(name := name_in_schema(table.schema, wanted.name)) == name:
             return
         if len(table.checks if wanted.purpose == CHECK else [*table.indexes, *table.recorded_indexes]) >= PARTS_MAX:
@@ -689,7 +704,9 @@ class SchemaDraft:
         name = self._choose_constraint_name(
             table, wanted, ["lower" if at in wanted.lowered else one for at, one in enumerate(names)]
         )
-        index = Index(name, number, names, wanted.purpose, wanted.is_unique, is_new)
+        index = Index(
+            name, number, names, wanted.purpose, wanted.is_unique, is_new, operator_classes=wanted.operator_classes
+        )
         if wanted.expression or wanted.lowered:
             check_expression_length(wanted.expression)
             check_columns_exist(table, referenced_columns(wanted.expression))

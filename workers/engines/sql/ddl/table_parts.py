@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.owned_ddl import TuneStorage, unsupported_error
 from workers.engines.sql.parse.stored_expressions import referenced_columns
+from workers.engines.sql.schema.column_types import CHAR
 from workers.engines.sql.schema.names import name_taken_error, spelling_hint
 from workers.engines.sql.schema.table import INDEX, INTEGERS, Column, Index, RecordedIndex, Table
 
@@ -64,6 +65,8 @@ def type_family(column: Column) -> str:
     """Returns the column's type family, within which equal values have equal index keys."""
     if column.is_array:
         return column.type
+    if column.type == CHAR:  # it is stored without its padding
+        return "VARCHAR"
     return "DECIMAL" if column.type in INTEGERS else column.type.partition("(")[0] + column.enum
 
 

@@ -126,7 +126,7 @@ def result_columns(query: Statement, schema: pa.Schema, names: list[str], tables
     columns = list[Column]()
     for position, (name, field) in enumerate(zip([*names, *schema.names[len(names) :]], schema, strict=True)):
         found = (origins[position] if origins else None) or _column_of_field(field)
-        kept = {part: getattr(found, part) for part in ("chars_max", "enum", "is_varchar", "precision")}
+        kept = {part: getattr(found, part) for part in ("chars_max", "enum", "is_varchar", "precision", "wide_size")}
         columns.append(structs.replace(Column(name, found.type, name), **kept))
     return columns
 

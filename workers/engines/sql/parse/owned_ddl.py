@@ -41,9 +41,11 @@ from workers.engines.sql.schema.table import (
     BUCKETS_MAX,
     BY_DEFAULT,
     CASCADE,
+    DIGITS_MAX,
     ENUM,
     INDEX,
     INTEGERS,
+    NUMERIC_SCALE,
     PRIMARY,
     REFERENCE,
     SCHEMA,
@@ -84,7 +86,7 @@ TIMINGS = {  # attributes that follow a column constraint as separate nodes
 CLAUSES = {  # the names of refused fields of the tree
     "whereClause": "WHERE",
     "inhRelations": "INHERITS",
-    "partspec": "PARTITION BY", "ofTypename": "OF", "indexname": "USING INDEX",
+    "partspec": "PARTITION BY", "ofTypename": "OF",
     "fk_del_set_cols": "columns after SET NULL or SET DEFAULT",
 }  # fmt: skip
 
@@ -107,6 +109,8 @@ class Constraint:
     buckets: int = BUCKETS
     lowered: list[int] = field(default_factory=list)  # as in Index, whose condition is `expression`
     is_valid: bool = True  # false for NOT VALID
+    operator_classes: list[str] = field(default_factory=list)
+    index: str = ""  # of USING INDEX
 
 
 @dataclass(frozen=True, slots=True)
@@ -523,15 +527,26 @@ def _parse_element_type(fields: Tree) -> dict[str, Any]:
     if any(size < 0 for size in sizes):
         raise SqlError("42601", f'the sizes of type "{name}" must be whole numbers')
     if not sizes and not _is_reserved_type(name):
-        return {"type": "VARCHAR", "chars_max": 0, "precision": None, "is_varchar": False, "enum": name}
+        return {
+            "type": "VARCHAR",
+            "chars_max": 0,
+            "precision": None,
+            "is_varchar": False,
+            "enum": name,
+            "wide_size": None,
+        }
     name, precision = name.lower(), None
     if name in ("timestamp", "timestamptz", "time", "interval"):
         precision, sizes = _parse_precision(name, sizes), []
+    wide_size = (sizes[0], (*sizes, 0)[1]) if name == "numeric" and sizes and DIGITS_MAX < sizes[0] <= 1_000 else None
+    if wide_size:
+        sizes = [DIGITS_MAX, min(wide_size[1], NUMERIC_SCALE)]
     kind, chars_max = owned_column_type(name, sizes) or plain_type(SERIALS.get(name, name), sizes)
     return {
         "type": kind,
         "chars_max": chars_max,
         "precision": precision,
+        "wide_size": wide_size,
         "is_varchar": name == "varchar" and not sizes,
         **({"not_null": True, "generated": SERIAL} if name in SERIALS else {}),
     }
@@ -610,10 +625,14 @@ def _parse_constraint(source: DefinitionSource, fields: Tree, columns: list[str]
             expression = source.expression(fields["raw_expr"], source.nesting_depth(fields) + 1)
             return Constraint(CHECK, name, expression=expression, is_valid=is_valid)
         case "PRIMARY" | "UNIQUE":
-            _refuse_other_fields(fields, "a unique constraint", f"{common} keys options")
+            _refuse_other_fields(fields, "a unique constraint", f"{common} keys options indexname")
             check_storage_parameters(fields.get("options"))
             return Constraint(
-                PRIMARY if kind == "PRIMARY" else UNIQUE, name, columns or _name_parts(fields["keys"]), True
+                PRIMARY if kind == "PRIMARY" else UNIQUE,
+                name,
+                columns or _name_parts(fields.get("keys")),
+                True,
+                index=fields.get("indexname", ""),
             )
         case "FOREIGN":
             own = "pktable pk_attrs fk_attrs fk_matchtype fk_upd_action fk_del_action deferrable initdeferred"
@@ -647,6 +666,8 @@ def _parse_index(source: DefinitionSource, fields: Tree) -> Constraint:
     found = replace(
         found, buckets=_parse_buckets(fields), directions=directions * any(one.clause for one in directions)
     )
+    if any(classes := ["".join(_name_parts(one.get("opclass"))[-1:]) for one in parts]):
+        found = replace(found, operator_classes=classes)
     if found.is_unique:
         condition = source.expression(fields["whereClause"]) if "whereClause" in fields else ""
         lowered = [at for at, one in enumerate(parts) if "expr" in one]

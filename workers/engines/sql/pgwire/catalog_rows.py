@@ -125,6 +125,8 @@ def _type_and_modifier(field: pa.Field, column: Column | None) -> tuple[int, int
     if column is not None and (column.chars_max or column.is_varchar or column.type == CHAR):
         kind = types.BPCHAR if column.type == CHAR else types.VARCHAR
         return kind.oid, column.chars_max + HEADER_BYTES if column.chars_max else -1
+    if column is not None and column.wide_size:
+        return types.NUMERIC.oid, (column.wide_size[0] << 16 | column.wide_size[1]) + HEADER_BYTES
     if column is not None and pa.types.is_decimal(field.type) and column.type != PLAIN_NUMERIC:
         return types.NUMERIC.oid, (field.type.precision << 16 | field.type.scale) + HEADER_BYTES
     return types.oid_of_field(field), -1
@@ -316,7 +318,12 @@ class _Relation:
         yield "pg_index", row | {"indoption": [one.descends + 2 * one.nulls_first for one in index.column_directions]}
         create = f"CREATE {'UNIQUE ' * index.is_unique}INDEX {quote_if_needed(index.name)}"
         create += f" ON {self._names.qualified(self._name)}"
-        parts = zip(texts, index.column_directions, strict=True)
+        classes = index.operator_classes or [""] * len(texts)
+        parts = zip(
+            (f"{text} {name}".rstrip() for text, name in zip(texts, classes, strict=True)),
+            index.column_directions,
+            strict=True,
+        )
         create += f" USING btree ({', '.join(text + one.clause for text, one in parts)})"
         create += f" WITH (buckets='{index.buckets}')" * (index.buckets not in (0, BUCKETS))
         create += f" WHERE {row['indpred']}" * bool(index.condition)

@@ -83,6 +83,9 @@ class Column(Struct, frozen=True, array_like=True):
     precision: int | None = None  # the declared digits of fractional seconds
     expression: str = ""  # of GENERATED ALWAYS AS (…) STORED
     rules: int = FORMER_RULES  # of `default` or `expression`
+    wide_size: tuple[int, int] | None = (
+        None  # the declared precision and scale of a numeric, if `type` has fewer digits
+    )
 
     @property
     def is_array(self) -> bool:
@@ -124,6 +127,7 @@ class Index(Struct, frozen=True, omit_defaults=True):
     is_upgrading: bool = False  # REINDEX is giving the older rows their ordered entries
     condition: str = ""  # the WHERE of a unique index
     lowered: list[int] = []  # the positions among `columns` of those that a unique index compares by lower()
+    operator_classes: list[str] = []  # for the catalog, by column; empty if none is named
 
     @property
     def is_computed(self) -> bool:
