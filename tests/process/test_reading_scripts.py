@@ -35,9 +35,11 @@ READS = {
 @pytest.fixture
 def link(node):
     with Connection(node.port, 60) as one:
+        one.call("CLIENT", "ORDER", "SLOT")  # a commit record is deleted later, by a step that a test would count
         one.pipeline([("SET", name, n) for n, name in enumerate(NAMES)])
         one.pipeline([("HSET", "folder", n, name) for n, name in enumerate(NAMES)])
         one.pipeline([("SET", "a", 1), ("SET", "b", 2), ("HSET", "{a}h", "f", "v")])
+        one.call("CLIENT", "ORDER", "STRICT")
         yield one
 
 
