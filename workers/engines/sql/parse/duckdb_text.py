@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.locking import split_locking_clauses
 from workers.engines.sql.parse.postgres import (
     Statement,
@@ -20,6 +21,7 @@ from workers.engines.sql.parse.postgres import (
     parse,
     walk_nodes,
 )
+from workers.engines.sql.parse.relations import find_relations
 from workers.engines.sql.parse.scanner import QUERY_STARTS, Edit, Token, apply_edits, quote_literal, strip_quotes
 
 PUBLIC = "public"
@@ -42,11 +44,20 @@ def for_duckdb_parser(text: str, is_postgres: bool) -> str:
     """
     statement = parse(split_locking_clauses(text)[0])
     tokens, located = statement.tokens, map(statement.token_index_at, _qualifier_locations(statement))
+    if statement.tree and PUBLIC in text.lower():
+        _refuse_hidden_tables(statement)
     qualifiers = located if statement.tree else _certain_qualifiers(statement)
     edits = [Edit(tokens[at].start, tokens[at + 2].start, "") for at in qualifiers]
     if is_postgres:
         edits += [*_respell_nodes(statement), *_respell_tokens(statement), *_respell_nested_cases(statement)]
     return apply_edits(statement.text, edits)
+
+
+def _refuse_hidden_tables(statement: Statement) -> None:
+    """Without its schema, a table's name would mean an entry of WITH."""
+    for relation in find_relations(statement.tree):
+        if relation.parts[:-1] == [PUBLIC] and (name := relation.parts[-1]).lower() in map(str.lower, relation.entries):
+            raise SqlError("0A000", f'the entry "{name}" of WITH hides public.{name}', "give the entry another name")
 
 
 def _qualifier_locations(statement: Statement) -> Iterator[int]:

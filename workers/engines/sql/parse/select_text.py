@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.postgres import Statement
+from workers.engines.sql.parse.scanner import Edit
 
 LATER_CLAUSES = frozenset({"WHERE", "HAVING", "WINDOW", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR", "RETURNING"})
 LATER_CLAUSES |= {"UNION", "INTERSECT", "EXCEPT"}
@@ -61,3 +62,10 @@ def split_select(query: Statement) -> SelectText | None:
     condition = text(where_at + 1, tail_at) if "whereClause" in fields else ""
     tail = text(tail_at, len(tokens)) if tail_at < len(tokens) else ""
     return SelectText(text(0, where_at), items, text(from_at + 1, where_at), condition, tail)
+
+
+def target_edit(statement: Statement, first: int, last: int, text: str) -> Edit:
+    """Replaces a whole selected value by a text that may end in an alias, so the parentheses around it go too."""
+    while statement.tokens[first - 1].text == "(":
+        first, last = first - 1, last + 1
+    return Edit(statement.tokens[first].start, statement.tokens[last].end, f" {text} ")

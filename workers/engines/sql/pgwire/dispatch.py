@@ -50,7 +50,7 @@ class Dispatcher:
     def __init__(self, user: str, database: str, session: Session, catalogs: CatalogCache, facts: FactSource) -> None:
         self.user, self.database, self.session, self._catalogs = user, database, session, catalogs
         self._facts = facts
-        session.run_nested = self._run_any_statement
+        session.run_nested, session.database_name = self._run_any_statement, database
         self._cluster_call: asyncio.Task[Any] | None = None
         self._view: CatalogView | None = None
         self._settings = SessionSettings(user, {})
@@ -66,6 +66,7 @@ class Dispatcher:
         self.session.is_read_write = not settings.read_only
         self.session.snapshot_use = settings.snapshot_use
         self.session.locks.timeout_ms = settings.lock_timeout_ms
+        self.session.find_setting = settings.find
         self.session.search_path = settings.search_path
         self.session.uses_indexes = settings.uses_indexes
         self.session.skips_foreign_keys = settings.skips_foreign_keys

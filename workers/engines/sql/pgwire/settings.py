@@ -230,6 +230,9 @@ class SessionSettings:
             return "on"
         return self._transaction_mode(name) if name in MODES else self._now[name]
 
+    def find(self, name: str) -> str | None:
+        return self.get(name) if name.lower() in (*self._now, *MODES) else None
+
     def all(self) -> dict[str, str]:
         return {name: self.get(name) for name in sorted((*self._now, *MODES))}
 

@@ -45,9 +45,12 @@ from workers.engines.sql.plan.statements import (
 from workers.engines.sql.read.direct import direct_query, is_direct
 from workers.engines.sql.read.locking_reads import RowLocker, Views, skipping_strength
 from workers.engines.sql.read.selections import PlanReader
+from workers.engines.sql.rewrite.session_values import SessionValues, may_use_session, with_session_values
 from workers.engines.sql.run.execute import QUERIES_MAX, Hold, Query, QueryInputs, QueryRows
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.run.sequence_functions import SequenceCallBridge
+from workers.engines.sql.schema.table import CURRENT_RULES
+from workers.engines.sql.session.names import fetch_directory
 from workers.engines.sql.session.read_only_snapshot import ReadOnlySnapshot
 from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.session.time_limit import TimeLimit
@@ -105,6 +108,7 @@ class Queries:
 
     async def describe_query(self, visible: Visible, text: str, parameters: Sequence[str | None]) -> pa.Schema:
         inputs = QueryInputs(parameters, self._state.dialect)
+        text = await self._with_session_values(text, visible, is_run=False)
         query = Query(self._state.node.home, visible, text, 0, inputs)
         try:
             async with asyncio.timeout(self._state.timeout_s):
@@ -117,6 +121,14 @@ class Queries:
             ):
                 raise
             return await self._describe(Query(self._state.node.home, visible, text, 0, inputs._replace(local=local)))
+
+    async def _with_session_values(self, text: str, visible: Visible, is_run: bool = True) -> str:
+        if not may_use_session(text):
+            return text
+        state, columns = self._state, {name for table in visible.tables for name in table.column_names}
+        schemas = (await fetch_directory(state)).existing_schemas(state.search_path)
+        values = SessionValues(state.user.decode(), state.database_name, next(iter(schemas), None), state.find_setting)
+        return with_session_values(text, values, columns, is_run)
 
     async def _describe(self, query: Query) -> pa.Schema:
         with self._state.sequences.dry_run():
@@ -282,6 +294,8 @@ class Queries:
                     visible = await self._state.visible_tables(names)
                     if reads_sequences and self._snapshot.is_due(has_scan=True):
                         await self._snapshot.take([], limit)
+                    if scope.rules == CURRENT_RULES:
+                        text = await self._with_session_values(text, visible)
                     query = Query(self._state.node.home, visible, text, int(limit.left_s * 1000), inputs)
                     if scope.target is not None and scope.target not in query.tables():
                         raise TableRedefined(scope.target)

@@ -28,7 +28,7 @@ from workers.engines.sql.read.selections import PlanReader
 from workers.engines.sql.run.exchange import STREAM_LIFE_MS, Take
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
-from workers.engines.sql.schema.namespaces import PUBLIC, NameDirectory
+from workers.engines.sql.schema.namespaces import MAIN_DATABASE, PUBLIC, NameDirectory
 from workers.engines.sql.schema.table import SERIES, Table
 from workers.engines.sql.session.database_scope import DatabaseScope, WholeCatalog
 from workers.engines.sql.session.listeners import Listener, NotificationFeed
@@ -130,6 +130,8 @@ class SessionState:
         self.pid = 0  # of a client of the PostgreSQL port
         self.listener = Listener(database)
         self.dialect = DUCKDB
+        self.database_name = database or MAIN_DATABASE  # as the client has given it
+        self.find_setting: Callable[[str], str | None] | None = None  # the SQL command has no settings
         self.search_path: tuple[str, ...] = (PUBLIC,)
         self.timeout_max_ms = node.timeout_ms
         self.timeout_ms = 0  # the client's statement timeout, or 0 for the node's
