@@ -111,10 +111,10 @@ def _add_pause_points(probes: LockProbes) -> None:
         await wait_out_pause()
         return await call_lock_table(call)
 
-    def open_with_own_lease(session, process, user):
+    def open_with_own_lease(session, process, user, *database):
         nonlocal call_lock_table
         call_lock_table = process.locks._send
-        open_session(session, process, user)
+        open_session(session, process, user, *database)
         if user == PAUSED_USER.encode():
             session.locks._client = LockClient(PAUSED_PLACE, call_after_pause)
 
