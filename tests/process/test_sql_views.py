@@ -106,6 +106,8 @@ def test_what_a_view_cannot_follow_is_refused(client):
         "ALTER TABLE orders ADD half int",
         "ALTER VIEW sales RENAME TO old",
         "WITH orders AS (SELECT 1 AS id) SELECT * FROM sales",
+        "WITH orders AS (SELECT 1 AS id) SELECT * FROM public.orders",
+        "CREATE TABLE wide (n numeric(40, 39))",
         "FROM sales",
         "CREATE VIEW hidden WITH (security_barrier) AS SELECT id FROM orders",
         "CREATE VIEW checked AS SELECT id FROM orders WITH CHECK OPTION",
@@ -114,6 +116,32 @@ def test_what_a_view_cannot_follow_is_refused(client):
     client.execute("DROP VIEW joined")
     cycle = "CREATE OR REPLACE VIEW sales AS SELECT tenant AS id, tenant, tenant AS total FROM revenue"
     assert state(client, cycle) == "42P17"
+
+
+def test_a_label_that_a_view_names_cannot_be_renamed(client):
+    client.execute("CREATE TYPE size AS ENUM ('small', 'large'); ALTER TABLE orders ADD size size")
+    client.execute("CREATE VIEW sizes AS SELECT size FROM orders")
+    client.execute("CREATE VIEW few AS SELECT 1 FROM sizes WHERE size = 'small'")
+    assert state(client, "ALTER TYPE size RENAME VALUE 'small' TO 'tiny'") == "0A000"
+    client.execute(
+        "ALTER TYPE size RENAME VALUE 'large' TO 'huge'; ALTER TABLE orders DROP size CASCADE; DROP TYPE size"
+    )
+
+
+def test_a_change_of_a_table_waits_for_an_uncommitted_view(node, client):
+    with connected(node) as other:
+        other.execute("SET lock_timeout = 50")
+        with client.transaction():
+            client.execute("CREATE VIEW cards AS SELECT card FROM orders")
+            assert state(other, "ALTER TABLE orders DROP card") == "55P03"
+        assert state(other, "ALTER TABLE orders DROP card") == "2BP01"
+
+
+def test_stacked_views_do_not_multiply_their_expressions(client):
+    client.execute("CREATE VIEW v0 AS SELECT id, cents AS x FROM orders")
+    for level in range(1, 13):
+        client.execute(f"CREATE VIEW v{level} AS SELECT id, CASE WHEN x > 0 THEN x ELSE -x END AS x FROM v{level - 1}")
+    assert rows(client, "SELECT x FROM v12 WHERE id = 1") == [(100,)]
 
 
 def test_a_view_keeps_its_table_over_a_prefix(client, keys):
@@ -144,7 +172,8 @@ def test_a_dump_of_views_loads_into_postgresql_and_back(node, client):
         """CREATE SCHEMA reports; CREATE TYPE reports.size AS ENUM ('small', 'large');
         CREATE MATERIALIZED VIEW reports.a_kept (who) AS SELECT tenant, 'small'::reports.size AS size FROM revenue;
         CREATE INDEX ON reports.a_kept (who);
-        CREATE VIEW a_first AS SELECT count(*) FROM reports.a_kept WHERE a_kept.who > 0"""
+        CREATE VIEW a_first AS SELECT count(*) FROM reports.a_kept WHERE a_kept.who > 0;
+        CREATE VIEW keywords AS SELECT id, current_date, ARRAY[1] FROM orders"""
     )
     own = f"host=127.0.0.1 port={node.settings['sql.port']} user=default"
     with postgresql() as real:

@@ -1,3 +1,7 @@
+CREATE TABLE alone (a int)
+SET search_path = red
+DELETE FROM alone
+RESET search_path; DROP TABLE alone
 CREATE SCHEMA red
 CREATE SCHEMA red
 CREATE SCHEMA IF NOT EXISTS red
@@ -31,6 +35,9 @@ SELECT note FROM sales ORDER BY tone
 SELECT sales.note FROM red.sales ORDER BY tone
 SELECT red.sales.note, red.sales.* FROM red.sales WHERE red.sales.id = 1
 SELECT note FROM public.sales
+SELECT note FROM "red.sales"
+SELECT red.sales.note FROM sales
+SELECT public.sales.note FROM red.sales
 SELECT a.note, b.note FROM red.sales a JOIN sales b USING (id) ORDER BY id
 SELECT count(*) FROM sales WHERE id IN (SELECT id FROM red.sales)
 SELECT row_to_json(sales) FROM sales WHERE id = 1

@@ -25,6 +25,7 @@ CREATE VIEW wrong AS SELECT * FROM missing
 SELECT * FROM paid ORDER BY id
 SELECT total, half * 2, extra -> 'a' FROM paid WHERE id = 1 OR id = 2 ORDER BY 1
 SELECT p.total AS id FROM public.paid AS p WHERE p.half > 0 ORDER BY id
+SELECT (total), ((p.id)) FROM paid p ORDER BY id
 SELECT card FROM paid
 SELECT id FROM paid WHERE cents > 0
 SELECT id FROM paid ORDER BY cents
@@ -120,7 +121,18 @@ CREATE MATERIALIZED VIEW wrong AS SELECT 1 / (cents - 1) AS n FROM buys
 SELECT to_regclass('wrong')
 CREATE TABLE saved (number) AS SELECT id, placed, extra, cents * 1.5 AS more FROM buys WHERE id < 3
 CREATE TABLE blank AS TABLE buyers WITH NO DATA
-INSERT INTO saved (number) VALUES (9); SELECT * FROM saved ORDER BY number
+INSERT INTO saved (number) VALUES (9); SELECT number, placed, extra, round(more, 1) FROM saved ORDER BY number
+UPDATE saved SET more = 123456789012.125; SELECT round(max(more), 3) FROM saved
+CREATE VIEW listed AS VALUES (1, 'a'); SELECT column2 FROM listed; DROP VIEW listed
+CREATE SEQUENCE turns; CREATE VIEW turn AS SELECT nextval('turns')
+DROP SEQUENCE turns
+DROP SEQUENCE turns CASCADE
+CREATE TABLE notes (id int, author text DEFAULT current_user, place text); CREATE VIEW mine AS SELECT id FROM notes WHERE author = current_user AND place = current_setting('app.place')
+INSERT INTO notes (id, place) VALUES (1, current_schema()), (2, current_database() || '!')
+TABLE mine
+SET app.place = 'public'; TABLE mine
+SELECT author = session_user, user = current_role, current_setting('app.none', true), place = current_catalog || '!' FROM notes WHERE id = 2
+DROP TABLE notes CASCADE
 INSERT INTO blank (name) VALUES (repeat('x', 21))
 DROP MATERIALIZED VIEW kept
 DROP VIEW paid CASCADE

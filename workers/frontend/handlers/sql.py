@@ -224,6 +224,9 @@ class AuthorizedCatalog:
         names = [table.catalog_name for table in (*asked.tables, *asked.removed)]
         names += [table.namespace_prefix for table in asked.tables if table.version == 1]
         names += [catalog_name(table.database, name) for table in asked.tables for name in table.uses]
+        changed = {(table.database, table.name) for table in asked.tables}
+        for view in self._service.declared:  # the statement has not seen one that is not committed
+            names += [view.catalog_name] * any((view.database, name) in changed for name in view.uses)
         if asked.is_trial:
             claims.check_unclaimed(asked.block, names, self._service.claims)
         else:

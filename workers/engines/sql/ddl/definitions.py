@@ -32,7 +32,7 @@ from workers.engines.sql.ddl.table_parts import (
     used_columns,
 )
 from workers.engines.sql.ddl.type_changes import changed_enum_labels, check_enum_labels, conversion_expression
-from workers.engines.sql.ddl.view_queries import check_replacement, dependent_views, refuse_change
+from workers.engines.sql.ddl.view_queries import check_replacement, dependent_views, refuse_change, refuse_label_change
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.ddl import COLUMNS_MAX
 from workers.engines.sql.parse.owned_ddl import (
@@ -618,6 +618,8 @@ class SchemaDraft:
 
     def _change_enum_labels(self, enum: Table, action: ChangeLabels) -> None:
         labels = changed_enum_labels(enum.columns[0].labels, action)
+        if action.how == "RENAME":
+            refuse_label_change(self.tables, enum, action.other)
         self._put_column(enum, enum.columns[0], labels=labels)
         for table, column in [
             (one, column) for one in self.tables for column in one.columns if column.enum == enum.name

@@ -17,7 +17,7 @@ from workers.engines.sql.parse.relations import find_relations, name_edit
 from workers.engines.sql.parse.scanner import Edit, apply_edits, quote_identifier
 from workers.engines.sql.parse.stored_expressions import named_objects
 from workers.engines.sql.schema.column_types import CHAR
-from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE, Column, Table
 from workers.engines.sql.values import types
 from workers.engines.sql.values.result_types import extension_type_name
 
@@ -117,15 +117,35 @@ def refuse_change(tables: Iterable[Table], what: str, table: Table, column: str 
         )
 
 
-def result_columns(query: Statement, schema: pa.Schema, names: list[str], tables: Tables) -> list[Column]:
+def refuse_label_change(tables: Iterable[Table], enum: Table, label: str) -> None:
+    """Raises SqlError if a view that can see the enum has the label in a constant."""
+    known = [*tables]
+    seeing = {enum.name, *(one.name for one in known if any(column.enum == enum.name for column in one.columns))}
+    while views := [one for one in known if one.name not in seeing and seeing.intersection(one.uses)]:
+        seeing.update(view.name for view in views)
+    for view in (one for one in known if one.query and seeing.intersection(one.uses)):
+        if any(
+            label in constant.get("sval", {}).get("sval", "")
+            for constant in find_nodes(parse(view.query).tree, "A_Const")
+        ):
+            raise SqlError(
+                "0A000", f'cannot rename "{label}" because {view.object_kind_name} {view.name} may use it', RECREATE
+            )
+
+
+def result_columns(
+    query: Statement, schema: pa.Schema, names: list[str], tables: Tables, is_writable: bool
+) -> list[Column]:
     """The columns for a query's result. One that is a table's column has that one's declared type. Raises SqlError."""
     if len(names) > len(schema):
         raise SqlError("42601", "more column names are specified than the query has columns")
     targets, sources = query.fields.get("targetList", []), _sources(query, query.fields, tables) or []
     origins = [_origin(one["ResTarget"]["val"], sources) for one in targets] if len(targets) == len(schema) else []
-    columns = list[Column]()
-    for position, (name, field) in enumerate(zip([*names, *schema.names[len(names) :]], schema, strict=True)):
-        found = (origins[position] if origins else None) or _column_of_field(field)
+    columns, given = list[Column](), schema.names
+    if "valuesLists" in query.fields:
+        given = [f"column{number}" for number in range(1, len(schema) + 1)]
+    for position, (name, field) in enumerate(zip([*names, *given[len(names) :]], schema, strict=True)):
+        found = (origins[position] if origins else None) or _column_of_field(field, NUMERIC_SCALE * is_writable)
         kept = {part: getattr(found, part) for part in ("chars_max", "enum", "is_varchar", "precision", "wide_size")}
         columns.append(structs.replace(Column(name, found.type, name), **kept))
     return columns
@@ -139,15 +159,16 @@ def _origin(value: Tree, sources: Sources) -> Column | None:
     return next((column for table in owned for column in table.columns if column.name == name), None)
 
 
-def _column_of_field(field: pa.Field) -> Column:
+def _column_of_field(field: pa.Field, scale_min: int) -> Column:
+    """A computed numeric has no declared size, so it should not round or refuse later values."""
     kind = field.type
     if types.is_list(kind) and not types.is_nested(kind):
-        element = _column_of_field(kind.value_field)
+        element = _column_of_field(kind.value_field, scale_min)
         return structs.replace(element, type=element.type.removesuffix("[]") + "[]")
     if (declared := extension_type_name(kind)).startswith(CHAR):
         return Column("", CHAR, "", chars_max=int(declared.removeprefix(CHAR) or 0))
     if pa.types.is_decimal(kind):
-        return Column("", f"DECIMAL({kind.precision},{kind.scale})", "")
+        return Column("", f"DECIMAL({DIGITS_MAX},{max(kind.scale, scale_min)})", "")
     found = types.postgres_type_for_arrow(kind)
     return Column("", {types.NUMERIC: "DECIMAL(38,0)", types.OID: "BIGINT"}.get(found, found.duck), "")
 

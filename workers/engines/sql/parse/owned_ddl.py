@@ -539,6 +539,8 @@ def _parse_element_type(fields: Tree) -> dict[str, Any]:
     if name in ("timestamp", "timestamptz", "time", "interval"):
         precision, sizes = _parse_precision(name, sizes), []
     wide_size = (sizes[0], (*sizes, 0)[1]) if name == "numeric" and sizes and DIGITS_MAX < sizes[0] <= 1_000 else None
+    if wide_size and wide_size[0] - wide_size[1] < DIGITS_MAX - NUMERIC_SCALE:
+        raise unsupported_error(f"numeric({wide_size[0]}, {wide_size[1]})", f"use a precision of at most {DIGITS_MAX}")
     if wide_size:
         sizes = [DIGITS_MAX, min(wide_size[1], NUMERIC_SCALE)]
     kind, chars_max = owned_column_type(name, sizes) or plain_type(SERIALS.get(name, name), sizes)

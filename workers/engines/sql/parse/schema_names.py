@@ -34,14 +34,17 @@ UNREAD = "0A000", "a name outside the schema public needs a statement with Postg
 OBJECT_TOKEN = 2  # the first one that can be the name after DROP TABLE, ALTER TYPE and the like
 
 
-def with_schemas_resolved(statement: Statement, directory: NameDirectory, path: Sequence[str]) -> Statement:
-    """Raises SqlError."""
-    edits = [*_Resolver(statement, directory, path).edits()]
+def with_schemas_resolved(
+    statement: Statement, directory: NameDirectory, path: Sequence[str], is_strict: bool
+) -> Statement:
+    """is_strict: the one name "red.orders", which SHOW TABLES lists, is refused as in PostgreSQL. Raises SqlError."""
+    edits = [*_Resolver(statement, directory, path, is_strict).edits()]
     return parse(apply_edits(statement.text, edits)) if edits else statement
 
 
 class _Resolver:
-    def __init__(self, statement: Statement, directory: NameDirectory, path: Sequence[str]) -> None:
+    def __init__(self, statement: Statement, directory: NameDirectory, path: Sequence[str], is_strict: bool) -> None:
+        self._is_strict = is_strict
         self._statement, self._directory, self._path = statement, directory, path
         self._schemas = directory.existing_schemas(path)
         self._created = ""  # a new table may refer to itself
@@ -70,7 +73,15 @@ class _Resolver:
     def _qualified(self, parts: Sequence[str]) -> str:
         return name_in_schema(*parts) if len(parts) == 2 and parts[0] in self._directory.schemas else ""
 
+    def _refuse_joined_name(self, parts: Sequence[str]) -> None:
+        schema, dot, _ = parts[-1].partition(".") if parts else ("", "", "")
+        if self._is_strict and dot and schema in self._directory.schemas and parts[:-1] in ([], [PUBLIC]):
+            raise SqlError(
+                "42P01", f'relation "{parts[-1]}" does not exist', "put the schema's name into its own quotes"
+            )
+
     def _find(self, parts: Sequence[str], is_type: bool = False) -> str:
+        self._refuse_joined_name(parts)
         if len(parts) != 1:
             return self._qualified(parts)
         known = self._directory.types if is_type else self._directory.relations
@@ -81,6 +92,7 @@ class _Resolver:
         return name_in_schema(self._path[0], parts[0]) if parts[0].lower() in known else ""
 
     def _new(self, parts: Sequence[str]) -> str:
+        self._refuse_joined_name(parts)
         if len(parts) == 1 and not self._schemas:
             raise SqlError(*NO_SCHEMA)
         name = self._qualified([self._schemas[0], *parts] if len(parts) == 1 else parts)
@@ -120,7 +132,9 @@ class _Resolver:
                 text = self._spelled(name) + f" AS {quote_identifier(alias)}" * needs_alias
                 yield name_edit(self._statement, relation.fields["location"], len(relation.parts), text)
         for reference, parts in references:
-            if len(parts) == 3 and parts[0] in self._directory.schemas:
+            if len(parts) == 3 and parts[0] in (*self._directory.schemas, PUBLIC):
+                if name_in_schema(*parts[:2]) not in (name or one.parts[-1] for one, name in unaliased):
+                    raise SqlError("42P01", f'missing FROM-clause entry for table "{parts[0]}.{parts[1]}"')
                 yield name_edit(self._statement, reference["location"], 2, quote_identifier(parts[1]))
 
     def _objects_of_definitions(self) -> Iterator[Edit]:

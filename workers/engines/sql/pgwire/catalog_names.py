@@ -76,8 +76,8 @@ class CatalogNames:
         text = apply_edits(query.text, [*edits, *respelled_objects(query, self._printed_object)])
         names = [column.name for column in view.columns]
         if [*map(_given_name, query.fields.get("targetList", ()))] != names:
-            listed = ", ".join(map(quote_if_needed, names))
-            text = f"SELECT {listed} FROM ({text}) AS {quote_if_needed(view.name_without_schema)} ({listed})"
+            listed = ", ".join(map(quote_identifier, names))
+            text = f"SELECT {listed} FROM ({text}) AS {quote_identifier(view.name_without_schema)} ({listed})"
         return f" {text};"
 
     def spellings(self, name: str) -> list[str]:

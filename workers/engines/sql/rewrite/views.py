@@ -10,6 +10,7 @@ Invariant: no name of the statement comes to mean a table or a column that a vie
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -18,7 +19,7 @@ from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.postgres import TOO_DEEP, Statement, Tree, find_nodes, name_parts, parse, walk_nodes
 from workers.engines.sql.parse.relations import Relation, find_relations
 from workers.engines.sql.parse.scanner import Edit, apply_edits, quote_identifier, token_name
-from workers.engines.sql.parse.select_text import SelectText, clause_end, split_select
+from workers.engines.sql.parse.select_text import SelectText, clause_end, split_select, target_edit
 from workers.engines.sql.parse.stored_expressions import is_volatile, returns_set
 from workers.engines.sql.rewrite.select_parts import aggregate_names
 from workers.engines.sql.schema.namespaces import PUBLIC, NameDirectory
@@ -188,6 +189,9 @@ class _Use:
         clauses = {name: part for name, part in outer.items() if name not in ("fromClause", "withClause")}
         if find_nodes(clauses, "SubLink") or find_nodes(clauses, "RangeVar"):
             return None
+        uses = Counter(map(self._position, find_nodes(clauses, "ColumnRef")))
+        if any(count > 1 and at is not None and "ColumnRef" not in self._value(at) for at, count in uses.items()):
+            return None  # copies of an expression would multiply with each view above it
         items = [
             item if "ColumnRef" in self._value(position) else f"({item})" for position, item in enumerate(parts.items)
         ]
@@ -229,7 +233,10 @@ class _Use:
                 inner = name_parts(self._value(position).get("ColumnRef", {}).get("fields", ()))
                 needs_name = "name" not in target and inner[-1:] != [name]
                 texts.append(items[position] + f" AS {quote_identifier(name)}" * needs_name)
-            edits.append(self._replace_reference(reference, ", ".join(texts)))
+            first = self._statement.token_index_at(reference["location"])
+            edits.append(
+                target_edit(self._statement, first, first + 2 * len(reference["fields"]) - 2, ", ".join(texts))
+            )
         return results
 
     def _merge_sources(self, parts: SelectText) -> list[Edit]:

@@ -20,7 +20,7 @@ from workers.engines.sql.parse import plpgsql
 from workers.engines.sql.parse.kinds import Kind, kind_of
 from workers.engines.sql.parse.owned_ddl import unsupported_error
 from workers.engines.sql.parse.plpgsql import STATEMENT_PREFIX, Declaration, Program, condition_code, expression_text
-from workers.engines.sql.parse.postgres import Tree, find_nodes, walk_nodes
+from workers.engines.sql.parse.postgres import Tree, find_nodes, parse, walk_nodes
 from workers.engines.sql.parse.scanner import Edit, apply_edits, tokens
 from workers.engines.sql.session.queries import TIMED_OUT
 from workers.engines.sql.session.state import SessionState, StatementResult
@@ -86,10 +86,10 @@ class Interpreter:
 
     async def _execute(self, text: str) -> StatementResult:
         self._state.check_cancelled()
-        if not ((kind := kind_of(text)).changes or kind.gives_rows or kind in OTHER_KINDS) or kind is Kind.SET_CONFIG:
-            raise unsupported_error(
-                f"{text.split(None, 1)[0][:64].upper() if text.strip() else 'an empty statement'} in a block"
-            )
+        if (kind := kind_of(text)) is Kind.SET_CONFIG:
+            raise unsupported_error("set_config in a block")
+        if not (kind.changes or kind.gives_rows or kind in OTHER_KINDS):
+            raise unsupported_error(f"{parse(text).verb[:64] or 'an empty statement'} in a block")
         result = await self._run(text)
         self._add_message(self._notices, result.notice)
         self._add_message(self._warnings, result.warning)
@@ -100,7 +100,8 @@ class Interpreter:
             messages.append(text if len(messages) < MESSAGES_MAX else "further messages are left out")
 
     async def _execute_with_values(self, text: str) -> StatementResult:
-        return await self._execute(text if kind_of(text).defines else with_values(text, self._scope))
+        has_variables = not kind_of(text).defines or parse(text).kind == "CreateTableAsStmt"
+        return await self._execute(with_values(text, self._scope) if has_variables else text)
 
     async def _query(self, text: str) -> pa.Table:
         return _rows(await self._execute_with_values(text))

@@ -14,7 +14,7 @@ from workers.engines.sql.schema.namespaces import PUBLIC, NameDirectory
 from workers.engines.sql.session.state import SessionState
 from workers.engines.sql.wire import ListNames, Visible
 
-Resolved = dict[tuple[str, ...], tuple[NameDirectory, Statement]]  # by search path
+Resolved = dict[tuple[tuple[str, ...], bool], tuple[NameDirectory, Statement]]  # by search path and dialect
 REPLACE = "CREATE OR REPLACE VIEW makes its user the owner"
 PATHS_MAX = 256  # for one statement
 
@@ -40,7 +40,7 @@ async def fetch_directory(state: SessionState) -> NameDirectory:
 
 async def resolve_schemas(state: SessionState, statement: Statement) -> Statement:
     """Raises SqlError."""
-    return _with_schemas(statement, await fetch_directory(state), state.search_path)
+    return _with_schemas(statement, await fetch_directory(state), state)
 
 
 async def resolve_names(
@@ -49,7 +49,7 @@ async def resolve_names(
     """Also expands the views, and lets the statement read their tables. Raises SqlError."""
     directory, state.catalog.owners = await fetch_directory(state), {}
     if not has_schemas_resolved:
-        statement = _with_schemas(statement, directory, state.search_path)
+        statement = _with_schemas(statement, directory, state)
     if not directory.views or classify(statement).defines:
         return statement
     forms = _expanded_forms(statement)
@@ -65,14 +65,14 @@ async def resolve_names(
     return expansion.statement
 
 
-def _with_schemas(statement: Statement, directory: NameDirectory, path: tuple[str, ...]) -> Statement:
-    if not directory.schemas and PUBLIC in path:
+def _with_schemas(statement: Statement, directory: NameDirectory, state: SessionState) -> Statement:
+    if not directory.schemas and PUBLIC in state.search_path:
         return statement
-    forms = _resolved_forms(statement)
-    if (known := forms.get(path)) is None or known[0] is not directory:
+    forms, key = _resolved_forms(statement), (state.search_path, state.dialect.postgres)
+    if (known := forms.get(key)) is None or known[0] is not directory:
         if len(forms) >= PATHS_MAX:
             forms.clear()
-        forms[path] = known = directory, with_schemas_resolved(statement, directory, path)
+        forms[key] = known = directory, with_schemas_resolved(statement, directory, *key)
     return known[1]
 
 

@@ -17,6 +17,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, Tree, find_nodes, name_parts, parse
 from workers.engines.sql.parse.relations import name_edit
 from workers.engines.sql.parse.scanner import Edit, apply_edits, quote_identifier, quote_literal
+from workers.engines.sql.parse.select_text import target_edit
 from workers.engines.sql.schema.table import DIGITS_MAX
 from workers.engines.sql.values import types
 from workers.engines.sql.values.rows import encode_column
@@ -81,8 +82,15 @@ def with_values(text: str, scope: Scope) -> str:
     targets = {id(one["val"].get("ColumnRef")) for one in _selected(statement) if "name" not in one}
     for reference in find_nodes(statement.tree, "ColumnRef"):
         if (value := _referenced_value(parts := name_parts(reference["fields"]), scope)) is not None:
-            alias = f" AS {quote_identifier(parts[-1])}" * (id(reference) in targets)
-            edits.append(name_edit(statement, reference["location"], len(parts), f"({value.constant}){alias}"))
+            first, constant = statement.token_index_at(reference["location"]), f"({value.constant})"
+            if id(reference) in targets:
+                edits.append(
+                    target_edit(
+                        statement, first, first + 2 * len(parts) - 2, f"{constant} AS {quote_identifier(parts[-1])}"
+                    )
+                )
+            else:
+                edits.append(name_edit(statement, reference["location"], len(parts), constant))
     return apply_edits(statement.text, edits)
 
 

@@ -20,6 +20,7 @@ from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.owned_ddl import Alter, ChangeQuery, CreateTable, relation_name
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
+from workers.engines.sql.parse.stored_expressions import named_objects
 from workers.engines.sql.parse.view_statements import QueryDefinition
 from workers.engines.sql.rewrite.views import SESSION_USER
 from workers.engines.sql.schema.names import check_target_names
@@ -80,10 +81,10 @@ class ViewStatements:
         state = self._state
         schema = await self._runner.describe_resolved(wanted.query)
         assert schema is not None, "a query gives rows"
-        visible = await state.visible_tables(identifiers_in_text(wanted.query.text))
+        visible = await state.visible_tables(identifiers_in_text(wanted.query.text) | named_objects(wanted.query))
         tables = {table.name.lower(): table for table in visible.tables}
         query = view_queries.with_stars_spelled(wanted.query, tables)
-        columns = view_queries.result_columns(query, schema, wanted.columns, tables)
+        columns = view_queries.result_columns(query, schema, wanted.columns, tables, is_writable=wanted.noun == "table")
         if wanted.noun == VIEW:  # it must not take part in changes of an enum
             columns = [structs.replace(column, enum="") for column in columns]
         text = query_with_offsets(query.text, visible.tables, state.dialect.zone)
