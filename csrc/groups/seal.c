@@ -173,6 +173,7 @@ void nd_engine_refuse_sealed(nd_engine *e, uint32_t text)
 static void renew_batches(nd_engine *e, batch *b, uint64_t moved_ms)
 {
     for (; b; b = b->next) {
+        b->has_stalled = batch_is_stalled(e, b);
         if (!progress_restart_wait(e, &b->start_ms, moved_ms))
             continue;
         txns_send_progress(e, b->txns);

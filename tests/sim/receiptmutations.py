@@ -51,7 +51,7 @@ RECEIPT_MUTATIONS: dict[str, Mutation] = {
     "closed-members-commit": Mutation(
         "the coordinator begins a transaction after the question about it",
         RESETS,
-        (("csrc/groups/coordinator/batches.c", "if (!may_log_request(e, &m->to)) {", "if (false) {"),),
+        (("csrc/groups/coordinator/batches.c", "!may_log_request(e, &m->to) || ", ""),),
     ),
     "repeated-slices-have-no-results": Mutation(
         "a participant forgets the results of a slice",

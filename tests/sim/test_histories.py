@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from nodedb_node.raft.quorum import INFINITY
 from nodedb_node.routing.table import vshard_of_slot
 from tests.sim.cluster import Cluster
+from tests.sim.engines import TICK_US
 from tests.sim.programs import names
 from tests.sim.sessions import Link
 from tests.sim.spec import ClusterShape, Spec, TransactionShape
@@ -59,11 +60,11 @@ class Scene:
     def replies(self, count: int) -> list[Reply]:
         return self.until(lambda: self.take(count))
 
-    def hand_over(self, to: Any) -> None:
-        leader = self.cluster.leader(GROUP)
-        assert leader.machine.core(GROUP).transfer(leader.now(), to.node) is None
+    def hand_over(self, to: Any, group: int = GROUP) -> None:
+        leader = self.cluster.leader(group)
+        assert leader.machine.core(group).transfer(leader.now(), to.node) is None
         leader.stir()
-        self.until(lambda: self.cluster.leader(GROUP) is to)
+        self.until(lambda: self.cluster.leader(group) is to)
         self.step()
 
 
@@ -251,3 +252,96 @@ def test_a_stream_is_read_once_although_its_worker_restarts() -> None:
         assert scene.replies(3) == [b"1-1"] * 3
         restart_second_worker_during_attempt(scene, "XREAD", "BLOCK", 0, "STREAMS", *streams, 0, 0, 0)
         assert [stream.decode() for stream, _ in scene.replies(1)[0]] == list(streams)
+
+
+@contextmanager
+def scene_with_deadline(deadline_ms: int, *keys: str) -> Iterator[Scene]:
+    """Two groups. `leader` is the coordinator, and `third` leads the other group."""
+    spec = Spec(cluster=replace(SPEC.cluster, groups=2), transactions=TransactionShape(deadline_ms=deadline_ms))
+    with closing(Cluster(World(1), spec)) as cluster, closing(Scene(cluster, keys)) as scene:
+        if scene.until(lambda: cluster.leader(GROUP + 1)) is not scene.third:
+            scene.hand_over(scene.third, GROUP + 1)
+        scene.step(10 * STEP_US)
+        yield scene
+
+
+def test_a_transaction_keeps_its_deadline_when_its_own_node_stops_coordinating() -> None:
+    """It has waited behind another. With a new deadline, it would still look for a coordinator after its UNKNOWN."""
+    first, second, other = names("key", 3, 2)
+    with scene_with_deadline(4000, first, second, other) as scene:
+        network, leader = scene.cluster.network, scene.leader
+        links = network.across({leader.node})
+        network.block(links)
+        with closing(Link(leader.address)) as earlier, closing(Link(leader.address)) as client:
+            for link, key in ((earlier, other), (client, second)):
+                link.send(("MSET", first, 1, key, 1))
+                leader.call()
+                scene.step()
+            scene.until(lambda: client.fill() or client.pending)
+        network.unblock(links)
+        scene.step(80 * STEP_US)
+        scene.send("GET", second)
+        assert scene.replies(1) == [None]
+
+
+def step_exactly(scene: Scene, for_us: int) -> None:
+    scene.cluster.world.after(for_us, lambda: None)
+    scene.step(for_us)
+
+
+def step_to_before_tick(scene: Scene, before_us: int) -> None:
+    step_exactly(scene, TICK_US + (-before_us - int(scene.cluster.world.now_us)) % TICK_US)
+
+
+def test_a_stalled_write_keeps_its_key_when_the_log_moves_at_the_last_moment() -> None:
+    """An earlier entry commits just as the sender gives up, so the notice of that progress comes too late."""
+    (key,) = names("key", 1, 2)
+    with scene_with_deadline(400, key) as scene, closing(Link(scene.leader.address)) as reader:
+        network, leader = scene.cluster.network, scene.leader
+        network.hold(network.into(leader.node))  # only Raft's messages
+        with closing(Link(leader.address)) as earlier:
+            earlier.send(("SET", key, "old"))
+            leader.call()
+            scene.step(STEP_US // 10)
+        network.hold(network.out_of(leader.node))
+        step_to_before_tick(scene, 65_000)
+        scene.link.send(("SET", key, "new"))
+        scene.sender.call()
+        scene.step(340_000)
+        network.release(network.into(leader.node))
+        assert str(scene.replies(1)[0]).startswith("UNKNOWN")
+        scene.step(STEP_US // 2)
+        reader.send(("GET", key))
+        leader.call()
+        scene.step(STEP_US // 10)
+        network.release(network.out_of(leader.node))
+        assert scene.until(lambda: reader.fill() or reader.take(1)) == [b"new"]
+
+
+def test_a_stalled_coordinator_drops_a_write_whose_sender_has_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The write waited behind another, which has made progress meanwhile."""
+    monkeypatch.setattr("tests.sim.streams.PATIENCE_US", (2_000_000, 2_500_000))
+    first, second, _, other = names("key", 4, 2)
+    with scene_with_deadline(400, first, second, other) as scene:
+        network, leader = scene.cluster.network, scene.leader
+        with closing(Link(scene.third.address)) as reader, closing(Link(leader.address)) as earlier:
+            leader.call()
+            scene.send("MSET", first, "old", second, "old")
+            assert scene.replies(1) == [b"OK"]
+            step_to_before_tick(scene, 62_000)
+            network.hold(network.into(scene.third.node))  # only Raft's messages
+            earlier.send(("MSET", first, "old", other, "old"))
+            leader.call()
+            step_exactly(scene, 5000)
+            scene.link.send(("MSET", first, "new", second, "new"))
+            scene.sender.call()
+            step_exactly(scene, 10_000)
+            leader.pause(10 * STEP_US)
+            network.release(network.into(scene.third.node))
+            assert str(scene.replies(1)[0]).startswith("UNKNOWN")
+            for _ in range(2):
+                reader.send(("GET", second))
+                scene.third.call()
+                assert scene.until(lambda: reader.fill() or reader.take(1)) == [b"old"]
+                leader.resume()
+                scene.step(5 * STEP_US)

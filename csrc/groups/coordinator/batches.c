@@ -316,7 +316,7 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, const batch_us
             link = &m->next;
             continue;
         }
-        if (!may_log_request(e, &m->to)) {
+        if (!may_log_request(e, &m->to) || (m->to.tag && deadline_is_overdue(e, &m->to))) {
             *link = m->next;
             e->pending--;
             forward_reply_leadership_lost(e, &m->to);

@@ -2,6 +2,7 @@
 #include "groups/coordinator/intake.h"
 
 #include "clients/conn.h"
+#include "clients/progress.h"
 #include "engine/disturb.h"
 #include "engine/entry.h"
 #include "groups/coordinator/route.h"
@@ -74,6 +75,11 @@ static void send_to_coordinator(nd_engine *e, const submission *it, const txn_sh
 {
     uint8_t head[TXN_HEAD_BYTES];
     nd_arg argv[4];
+    deadline_renew(e, it->to, progress_now_ms(e)); /* another worker would count from its arrival */
+    if (it->writes && deadline_is_overdue(e, it->to)) {
+        deliver_error(e, it->to, e->texts[ND_TEXT_TRYAGAIN]);
+        return;
+    }
     dist_txn *s = dist_txn_begin(e, it->ask, it->writes || txn_runs_on_copies(shape, it->needs_locks), it->to);
     const nd_cmdrow *row = coordinator_encode_request(e, &s->ask, s->writes, head, argv);
     if (it->needs_locks && shape->may_only_read)

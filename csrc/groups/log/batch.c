@@ -61,6 +61,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
     b->trailer.len = 0;
     b->opened_us = e->now_us;
     b->start_ms = (uint32_t)progress_now_ms(e);
+    b->has_stalled = false;
     b->entry.len = 0;
     bytes_reserve(&b->entry, ENTRY_HEADER);
     b->entry.len = ENTRY_HEADER;
@@ -349,6 +350,11 @@ void batch_build_log_record(nd_engine *e, uint32_t i, uint64_t stamp, uint64_t s
 }
 
 /* ---- progress ---- */
+
+bool batch_is_stalled(const nd_engine *e, const batch *b)
+{
+    return b->has_stalled || timeout_has_elapsed(b->start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.locks_ms);
+}
 
 uint64_t batches_moved_ms(const nd_engine *e, const group *g)
 {

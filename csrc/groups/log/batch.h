@@ -34,6 +34,7 @@ struct batch {
     uint32_t start_ms; /* start of its commands' deadline (clients/progress.h) */
     uint8_t level;     /* the entry's apply level (log format version), once it is proposed */
     uint64_t grows;    /* estimated bytes that the writes add to rows; counts towards the limit on pending writes */
+    bool has_stalled;  /* it stays so, as a notice of later progress may come too late */
     bool needs_space;
     bool splits; /* the batch's only command is nd.split, which splits the group (split.h) */
     /* The remaining fields are for transactions (txn.h), and are 0 in other batches. */
@@ -96,4 +97,6 @@ void seal_open_batch(group *g);
 bool group_has_batch_up_to(const group *g, uint64_t number);
 /* Returns the tag under which replicas keep the results of a transaction's slice for this vShard. */
 uint64_t slice_receipt_tag(const nd_arg *tx, uint32_t vshard);
+/* Whether it has waited for so long that a client may have got UNKNOWN (txn/stalled_writes.h). */
+bool batch_is_stalled(const nd_engine *e, const batch *b);
 #endif

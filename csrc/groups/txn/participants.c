@@ -296,12 +296,14 @@ void participants_send_request(nd_engine *e, const dist_txn *s, uint32_t what, u
     const coordinator *all = e->coordinator;
     const uint32_t tried = (uint32_t)(s && dist_txn_is_sequenced(s) ? s->tx.count : s ? s->tries : 0);
     const bool own = row == all->commit_row || row == all->settled_row || row == all->epoch_row;
+    const bool is_clients_request = s && (what == ASK_COORDINATOR || what == ASK_EACH); /* so it has that deadline */
     const dest to = {.conn = CONN_CALL | (s ? s->id : 0),
                      .gen = e->life,
                      .seq = call_seq(tried, what, number),
                      .src = SRC_LOCAL,
                      .resp = s ? s->to.resp : 2,
-                     .patient = !own};
+                     .patient = !own,
+                     .start_ms = is_clients_request ? progress_dest_start_ms((uint32_t)s->began_ms) : 0};
     participants_send_with_reply_dest(e, &(vshard_request){row, vshard, argc, argv, &to});
 }
 

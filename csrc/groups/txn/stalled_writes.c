@@ -48,7 +48,7 @@ static uint64_t find_stalled_batches(nd_engine *e, bool marks)
         const batch *const lists[] = {g->flying, g->sealed, g->open};
         for (size_t i = 0; i < sizeof lists / sizeof *lists; i++)
             for (const batch *b = lists[i]; b; b = b->next) {
-                if (!timeout_has_elapsed(b->start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.locks_ms))
+                if (!batch_is_stalled(e, b))
                     continue;
                 identity += nd_mix64(b->number) | 1;
                 if (marks)

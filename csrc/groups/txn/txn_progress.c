@@ -118,12 +118,24 @@ bool txn_progress_renew(nd_engine *e, const dest *to, uint64_t *began_ms, uint64
     return true;
 }
 
+/* Whether the transaction may still lack locks, although one of its clients may have got UNKNOWN. */
+static bool is_too_late_for_locks(const nd_engine *e, const dist_txn *s)
+{
+    if (s->phase == PHASE_APPLYING)
+        return false;
+    for (const batch_member *m = s->batch ? s->batch->first : NULL; m; m = m->next)
+        if (!m->answered && deadline_is_overdue(e, &m->to))
+            return true;
+    return deadline_is_overdue(e, &s->to);
+}
+
 static void renew_transaction(nd_engine *e, dist_txn *s, uint64_t moved_ms)
 {
-    if (txn_progress_renew(e, &s->to, &s->began_ms, moved_ms))
+    const bool is_too_late = is_too_late_for_locks(e, s);
+    if (!is_too_late && txn_progress_renew(e, &s->to, &s->began_ms, moved_ms))
         nd_sequencer_extend_deadline(e->coordinator->sequencer, s->id, s->began_ms, dist_txn_deadline(e, s->began_ms));
     for (batch_member *m = s->batch ? s->batch->first : NULL; m; m = m->next)
-        if (!m->answered)
+        if (!m->answered && !(is_too_late && deadline_is_overdue(e, &m->to)))
             txn_progress_renew(e, &m->to, &m->began_ms, moved_ms);
 }
 
@@ -184,7 +196,7 @@ static void renew_waiting(nd_engine *e, const vshard_bits *stuck)
             renew_if_queue_moved(e, s, stuck);
     }
     for (batch_member *m = all->queue.first; m; m = m->next)
-        if (!vshards_intersect(stuck, &m->vshards))
+        if (!vshards_intersect(stuck, &m->vshards) && !deadline_is_overdue(e, &m->to))
             txn_progress_renew(e, &m->to, &m->began_ms, queue_moved_ms(e));
 }
 
