@@ -532,6 +532,8 @@ class EngineProcess(Process):
         if self.remotes[node] != number:
             return
         self.world.events += 1
+        if kind == lib.ND_REMOTE_COMMANDS and self.cluster.spec.transactions.checks_late_writes:
+            self.cluster.late_writes.note_received(self.node, body)
         found = self.engine.take_remote(node, kind, body, self.tell_time(), self.turns.read_timestamp())
         require(found >= 0, "remote", f"node {self.node} cannot read what node {node} sent")
         self.turns.on_remote(found > 0)

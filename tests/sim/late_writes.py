@@ -24,8 +24,8 @@ def encode_arguments(step: Step) -> bytes:
     return b"".join(NUMBER.pack(len(argument)) + argument for argument in arguments)
 
 
-def clients_writes(message: bytes) -> Iterator[bytes]:
-    """Leaves out reads, and a coordinator's transactions, which it may still complete. Their steps have no tags."""
+def forwarded_writes(message: bytes) -> Iterator[bytes]:
+    """Leaves out reads, and a coordinator's steps, which have no tags."""
     end = 0
     while (start := end) < len(message):
         is_tagged = PREFIX.unpack_from(message, start)[0] & TAGGED
@@ -34,7 +34,7 @@ def clients_writes(message: bytes) -> Iterator[bytes]:
         end += NUMBER.size
         for _ in range(argc):
             end += NUMBER.size + NUMBER.unpack_from(message, end)[0]
-        if is_tagged and DISTRIBUTED not in message[start:end]:
+        if is_tagged:
             yield message[start:end]
 
 
@@ -43,6 +43,15 @@ class LateWrites:
 
     def __init__(self) -> None:
         self._unknown: defaultdict[int, list[tuple[int, bytes, Step]]] = defaultdict(list)
+        self._received: defaultdict[int, list[bytes]] = defaultdict(list)
+
+    def note_received(self, node: int, message: bytes) -> None:
+        self._received[node].extend(forwarded_writes(message))
+
+    def has_received(self, node: int, mark: str) -> bool:
+        """Whether another node has sent it a client's write with this mark."""
+        argument = NUMBER.pack(len(mark)) + mark.encode()
+        return any(argument in write for write in self._received[node])
 
     def note_unknown(self, node: int, now_us: int, step: Step) -> None:
         if step.number and step.floor is None:  # only such a step is unique
@@ -52,5 +61,5 @@ class LateWrites:
         """A worker that was stopped in the middle of a turn cannot know the time, so the turn's beginning counts."""
         for answered_us, arguments, step in self._unknown[node]:
             if answered_us < turn_us and arguments in message:
-                is_late = any(arguments in write for write in clients_writes(message))
+                is_late = any(arguments in write and DISTRIBUTED not in write for write in forwarded_writes(message))
                 require(not is_late, "late write", f"node {node} sends {step} after it has answered it with -UNKNOWN")

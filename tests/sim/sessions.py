@@ -127,7 +127,6 @@ class Client:
         self.process: Any = None
         self.life = self.asked = self.wanted = 0
         self.program: Program | None = None
-        self.leaders_when_asked = set[tuple[int, int]]()
         shape = sessions.shape
         shares = Shares(shape.scripts, shape.renewals, shape.moves, shape.pipelines, shape.jobs, shape.watches)
         shared = sessions.mark, sessions.moved, self.cluster.jobs
@@ -190,7 +189,6 @@ class Client:
     def _ask(self, commands: list[Words]) -> None:
         self.asked += 1
         self.wanted = len(commands)
-        self.leaders_when_asked = self._leaders() if self.sessions.shape.checks_late_writes else set()
         self.world.after(self.world.between(100, 500), self._arrive, self.asked, commands)
         self.world.after(PATIENCE_US, self._time_out, self.asked)
         bound_us = self.sessions.shape.wait_us_max
@@ -235,18 +233,19 @@ class Client:
             recorded = len(history)
             self._step(replies)
             for op in history[recorded:]:
-                if op.return_us is None and not self._is_cut_off_from_a_leader():
+                if op.return_us is None and not self._is_cut_off_from_leader_of(op):
                     self.sessions.unknown.append((int(self.world.now_us), op))
 
-    def _leaders(self) -> set[tuple[int, int]]:
-        """Groups, with their leaders' nodes."""
-        return {(group, leader.node) for group in self.cluster.groups if (leader := self.cluster.leader(group))}
-
-    def _is_cut_off_from_a_leader(self) -> bool:
-        """One that stays may keep a write in a moving queue, without its notices arriving (docs/errors.md)."""
+    def _is_cut_off_from_leader_of(self, write: Operation) -> bool:
+        """A leader that has the write may keep it in a moving queue, without its notices arriving (docs/errors.md)."""
         own, has_way = self.process.node, self.cluster.network.open
-        nodes = {node for _, node in self._leaders() & self.leaders_when_asked}
-        return not all(has_way(own, node) and has_way(node, own) for node in nodes - {own})
+        leaders = {leader.node for group in self.cluster.groups if (leader := self.cluster.leader(group))}
+        return any(
+            self.cluster.late_writes.has_received(node, mark)
+            for node in leaders - {own}
+            if not (has_way(own, node) and has_way(node, own))
+            for mark in transactions.marks_in(write.request)
+        )
 
     def _time_out(self, asked: int) -> None:
         if asked == self.asked:
