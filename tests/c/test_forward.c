@@ -551,6 +551,27 @@ static void a_write_is_not_passed_on_after_its_deadline(const char *request, con
     cluster_end(&c);
 }
 
+/* The other nodes are up, and refuse it each time that it is sent to one of them. */
+static void a_write_to_a_group_without_a_leader_fails_by_its_deadline(void)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 0);
+    nd_engine *e = c.nodes[0].engine;
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, "INCR n\r\n");
+    go_on(&c, &one, 1);
+    for (uint32_t ms = 0; ms < 2 * e->waits.timeouts.command_ms && !replies(&one); ms += 100) {
+        now_us += 100000;
+        ND_ASSERT(nd_engine_check_timeouts(e, now_us) >= 0);
+        flush(&c.nodes[0]);
+        go_on(&c, &one, 1);
+    }
+    ND_ASSERT(e->m->commands_forwarded > 1 && replies(&one) == 1 && !memcmp(one.in, "-CLUSTERDOWN", 12));
+    client_end(&one);
+    cluster_end(&c);
+}
+
 /* After a failed handover, the leader has a new term, and new commands wait for the replies to those of the old one. */
 static void a_command_does_not_wait_for_replies_from_an_earlier_term(void)
 {
@@ -761,6 +782,7 @@ int main(void)
         a_write_is_not_passed_on_after_its_deadline("EVAL \"redis.call('incr', 'n')\" 1 n\r\n", "-UNKNOWN\r\n",
                                                     is_proposed);
     }
+    a_write_to_a_group_without_a_leader_fails_by_its_deadline();
     a_read_whose_lease_ends_stays_before_its_clients_write();
     a_script_does_not_land_after_its_sender_gave_up(true);
     a_script_does_not_land_after_its_sender_gave_up(false);

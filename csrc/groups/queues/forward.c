@@ -242,8 +242,10 @@ static void abandon_commands(nd_engine *e, group *g, uint32_t member)
 static void review_for_new_leader(nd_engine *e, group *g)
 {
     g->away.reviewed = g->term;
-    for (forward_cmd *k = g->away.first; k; k = k->next)
+    for (forward_cmd *k = g->away.first; k; k = k->next) {
+        k->refused_ms = 0;
         deadline_renew(e, &k->req.to, progress_now_ms(e));
+    }
     abandon_commands(e, g, 0);
 }
 

@@ -54,6 +54,7 @@ typedef struct forward_cmd {
     uint64_t term;
     uint64_t tag; /* 0 if it gets no receipt */
     uint64_t sent_us;
+    uint64_t refused_ms; /* since when every member that was asked has refused it, or 0 */
     bool is_step;
     bool has_question; /* it is in doubt, and a question about it is under way */
     stored_request req;

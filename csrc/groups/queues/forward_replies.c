@@ -53,6 +53,8 @@ static void take_reply(nd_engine *e, group *g, remote *from, forward_cmd *k, uin
         free(k);
     } else if (outcome == NOT_LEADER || outcome == LEADS_NO_MORE) {
         a->refused = k->term > a->refused ? k->term : a->refused;
+        if (!k->refused_ms || outcome == LEADS_NO_MORE)
+            k->refused_ms = progress_now_ms(e);
         forward_queue_return(e, g, k);
     } else if (outcome == NEEDS_COORDINATOR) {
         redirect_to_coordinator(e, forward_queue_remove(e, g, a->cursor, k), reply);
@@ -84,10 +86,12 @@ bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n
     group *g = vshard_group(e, get32(q + 4));
     away *a = &g->away;
     forward_cmd *k = forward_queue_find_sent(a, get32(q)); /* NULL if its client has had an error, as at its deadline */
-    if (k && outcome == ANSWERED && !from->begun.len && is_progress_notice(reply.ptr, reply.len))
+    if (k && outcome == ANSWERED && !from->begun.len && is_progress_notice(reply.ptr, reply.len)) {
+        k->refused_ms = 0;
         progress_send(e, &k->req.to, reply.ptr[0]);
-    else if (k)
+    } else if (k) {
         take_reply(e, g, from, k, outcome, &reply);
+    }
     remote_drop_partial_reply(from);
     if (k && (a->unsent || a->has_unasked))
         forward_dispatch(e, g);
@@ -157,12 +161,22 @@ static void fail_command(nd_engine *e, group *g, forward_cmd *before, forward_cm
     free(k);
 }
 
+/* Sending a write restarts its deadline, so that alone would never end the search for a leader. */
+static bool has_been_refused_for(const nd_engine *e, const group *g, const forward_cmd *k, uint32_t ms)
+{
+    if (k->state != FORWARD_QUEUED || !k->refused_ms)
+        return false;
+    const uint64_t since_ms = k->refused_ms > g->away.moved_ms ? k->refused_ms : g->away.moved_ms;
+    return remotes_moved_ms(e, g->first, since_ms) + ms <= progress_now_ms(e);
+}
+
 /* Returns the first command that has waited for wait_ms, or NULL, and sets *before to its predecessor. */
 static forward_cmd *first_overdue_command(const nd_engine *e, const group *g, uint32_t wait_ms, forward_cmd **before)
 {
     forward_cmd *k = g->away.first;
-    for (*before = NULL; k && !deadline_has_elapsed(e, &k->req.to, wait_ms); k = k->next)
-        *before = k;
+    for (*before = NULL; k; *before = k, k = k->next)
+        if (deadline_has_elapsed(e, &k->req.to, wait_ms) || has_been_refused_for(e, g, k, wait_ms))
+            break;
     return k;
 }
 
