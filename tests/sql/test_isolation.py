@@ -177,7 +177,7 @@ def test_a_node_whose_other_worker_is_silent_refuses_a_query_that_is_passed_on(s
         assert asyncio.run(service.answer(AnswerQuery(Mock(), SHARES[0]))) == b"rows"
 
 
-@pytest.mark.parametrize(("positions", "waits"), [(b"1111", 1), (b"1234", 3)])
+@pytest.mark.parametrize(("positions", "waits"), [(b"1111", 0), (b"1234", 2)])
 def test_a_loop_of_listings_leaves_time_to_transactions_if_there_are_any(monkeypatch, positions, waits) -> None:
     clock, slept = [0.0], []
     host = Mock(loop=Mock(time=lambda: clock[0]), engine=Mock(timeouts=derive_timeouts(4000)))

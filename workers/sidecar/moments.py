@@ -166,7 +166,7 @@ class Moments:
         now, before = self._host.loop.time, self._length.position
         began_s = now()
         found = await self.in_pause(snapshot, shares)
-        if self._length.position != before:
+        if before and self._length.position != before:
             until_s = max(self._listings_wait_until_s, now()) + WRITERS_SHARE * (now() - began_s)
             self._listings_wait_until_s = min(until_s, now() + WRITERS_S_MAX)
         return found
