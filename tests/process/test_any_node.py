@@ -322,6 +322,19 @@ def test_joins_are_made_at_all_nodes_also_while_their_processes_die(cluster: Loc
     client.flushall()
 
 
+def test_a_pause_holds_the_writers_of_all_nodes(cluster: LocalCluster) -> None:
+    first, _, third = (redis.Redis(port=cluster.port(node)) for node in cluster.numbers)
+    assert first.client_pause(600_000, all=False)
+    with RawConnection(cluster.port(2), timeout_s=0.5) as writer:
+        try:
+            with pytest.raises(TimeoutError):
+                writer.run(b"SET", b"paused", b"1")
+            assert not third.exists("paused")
+        finally:
+            assert third.client_unpause()
+        wait_for(lambda: first.delete("paused"), "the write")
+
+
 def test_the_death_of_a_node_is_noticed_by_who_waits_counts_and_keeps_values(cluster: LocalCluster) -> None:
     keys = [f"late:{number}" for number in range(12)]
     taken: list[object] = []
@@ -353,16 +366,3 @@ def test_the_death_of_a_node_is_noticed_by_who_waits_counts_and_keeps_values(clu
     for one in waiters:
         one.join(20)
     assert sorted(taken) == sorted((key.encode(), b"job") for key in keys)
-
-
-def test_a_pause_holds_the_writers_of_all_nodes(cluster: LocalCluster) -> None:
-    first, _, third = (redis.Redis(port=cluster.port(node)) for node in cluster.numbers)
-    assert first.client_pause(600_000, all=False)
-    with RawConnection(cluster.port(2), timeout_s=0.5) as writer:
-        try:
-            with pytest.raises(TimeoutError):
-                writer.run(b"SET", b"paused", b"1")
-            assert not third.exists("paused")
-        finally:
-            assert third.client_unpause()
-        wait_for(lambda: first.delete("paused"), "the write")
