@@ -52,5 +52,5 @@ if BUILDS and setup_headers.found("ngtcp2/ngtcp2_crypto_gnutls.h"):
 if BUILDS and setup_headers.declares("infiniband/verbs.h", "ibv_query_gid_ex"):
     modules.append("csrc/build_verbs.py:ffi")
 # cffi's modules use the stable part of Python's interface: one wheel is good for all later versions.
-options = {"bdist_wheel": {"py_limited_api": "cp311"}}
+options = {"bdist_wheel": {"py_limited_api": "cp314"}}
 setup(cffi_modules=modules, cmdclass={"build_ext": IncrementalBuild}, options=options)

@@ -17,7 +17,7 @@ from nodedb_node.host.budget import ROWS_BYTES_MIN, compute_worker_limits, min_n
 from nodedb_node.host.pinplan import CpuTopology, PinningPlan
 from nodedb_node.storage.sectors import SectorSizes
 
-PYTHON_MIN = (3, 11)
+PYTHON_MIN = (3, 14)
 KERNEL_MIN = (5, 4)
 KERNEL_URING = (5, 6)
 SYNC_US_SLOW = 10_000

@@ -1,8 +1,8 @@
 """Implements carrier.QuicBackend on aioquic, for systems without ngtcp2. Does I/O: datagrams and the clock.
 
-It is pinned to VERSION, because LaneConnection uses private attributes: to request client certificates, to limit the
-streams, and to derive reset tokens that survive a restart. `missing()` checks that these exist. Session tickets and
-0-RTT are never used.
+It is pinned to VERSION, because LaneConnection uses private attributes: to limit the streams, to see their backlog,
+and to derive reset tokens that survive a restart. `missing_aioquic_attributes` checks that these exist. Session tickets
+and 0-RTT are never used.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any
 
 import aioquic
-from aioquic._buffer import Buffer
+from aioquic.buffer import Buffer
 from aioquic.quic import events
 from aioquic.quic.configuration import SMALLEST_MAX_DATAGRAM_SIZE, QuicConfiguration
 from aioquic.quic.connection import END_STATES, Limit, QuicConnection
@@ -40,7 +40,7 @@ from nodedb_node.rpc.hello import ALPN
 from nodedb_node.transport.carrier import CarrierStats, NetworkPath, QuicEventHandler
 from nodedb_node.transport.credentials.live import OwnCertificate
 
-VERSION = "1.7.2"
+VERSION = "1.12.0"
 CID_BYTES = 8
 STREAMS = len(Kind)
 IDLE_S = 1.3  # a peer that sends no authentic datagram for this long is dead
@@ -69,12 +69,10 @@ class LaneConnection(QuicConnection):
         self,
         configuration: QuicConfiguration,
         reset_token: Callable[[bytes], bytes],
-        demand: bool,
         original_destination: bytes | None = None,
     ) -> None:
         super().__init__(configuration=configuration, original_destination_connection_id=original_destination)
         self._reset_token = reset_token
-        self._demand = demand
         self._keys_since = 0  # the packet number at the last update of the keys
         self._waiting_since_s: dict[tuple[int, int], float] = {}  # by stream and first unacknowledged offset
         self._local_max_streams_bidi = Limit(QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", 0)
@@ -103,13 +101,6 @@ class LaneConnection(QuicConnection):
         """The token of the stateless reset that the peer sends after a restart. It is empty if the peer gave none."""
         return self._peer_cid.stateless_reset_token or b""
 
-    def peer_chain(self) -> list[bytes]:
-        """The peer's certificates, leaf first, DER; the leaf's key signed this handshake."""
-        if self.tls._peer_certificate is None or self.tls.session_resumed:
-            return []
-        chain = [self.tls._peer_certificate, *self.tls._peer_certificate_chain]
-        return [certificate.public_bytes(Encoding.DER) for certificate in chain]
-
     def stream_id_for_traffic_class(self, kind: Kind) -> int:
         return (2 if self._is_client else 3) + 4 * kind
 
@@ -127,17 +118,6 @@ class LaneConnection(QuicConnection):
         waits = [(number, one._buffer_start) for number, one in senders if one.highest_offset > one._buffer_start]
         self._waiting_since_s = {wait: self._waiting_since_s.get(wait, now_s) for wait in waits}
         return now_s - min(self._waiting_since_s.values(), default=now_s)
-
-    def rtt_s(self) -> float:
-        return self._loss._rtt_smoothed if self._loss._rtt_initialized else 0.0
-
-    def min_rtt_s(self) -> float:
-        return self._loss._rtt_min if self._loss._rtt_initialized else 0.0
-
-    def _initialize(self, peer_cid: bytes) -> None:
-        super()._initialize(peer_cid)
-        if not self._is_client:
-            self.tls._request_client_certificate = self._demand
 
     def _replenish_connection_ids(self) -> None:
         super()._replenish_connection_ids()
@@ -204,7 +184,7 @@ class PyQuic:
 
     def dial(self, address: tuple[str, int]) -> int:
         now = time.monotonic()
-        quic = LaneConnection(self._configuration(True), self._reset_token, False)
+        quic = LaneConnection(self._configuration(True), self._reset_token)
         conn = self._add_connection(quic, address, True, quic.host_cid)
         conn.until = now + DIAL_S
         quic.connect(address, now)
@@ -292,12 +272,13 @@ class PyQuic:
         found = self._conns.get(conn)
         if found is None:
             return NetworkPath(("", 0), 0, 0.0)
+        statistics = found.quic.get_statistics()
         return NetworkPath(
             address=found.addr,
             datagram_bytes=SMALLEST_MAX_DATAGRAM_SIZE,
-            rtt_s=found.quic.rtt_s(),
+            rtt_s=statistics.smoothed_rtt or 0.0,
             stalled_s=found.quic.stalled_s(),
-            min_rtt_s=found.quic.min_rtt_s(),
+            min_rtt_s=statistics.min_rtt or 0.0,
             datagrams_out=found.datagrams_out,
             datagrams_in=found.datagrams_in,
         )
@@ -327,7 +308,8 @@ class PyQuic:
             certificate_chain=list(self._own.chain),
             private_key=self._own.key,
             supported_versions=[QuicProtocolVersion.VERSION_1],
-            verify_mode=ssl.CERT_NONE,
+            verify_mode=ssl.CERT_OPTIONAL if self._demand and not is_client else ssl.CERT_NONE,
+            certificate_verifier=lambda certificates, server_name: None,
         )
 
     def _add_connection(self, quic: LaneConnection, addr: tuple[str, int], dialled: bool, cid: bytes) -> Conn:
@@ -432,18 +414,20 @@ class PyQuic:
                     else:
                         self._owner.on_data(conn.number, kind, event.data)
                 case events.HandshakeCompleted():
-                    self._on_handshake(conn)
+                    self._on_handshake(conn, [] if event.session_resumed else event.peer_certificates)
                 case events.StreamReset() | events.StopSendingReceived():
                     self._owner.on_flood(conn.number)
         if conn.done and not conn.over:
             self._owner.on_acked(conn.number)
 
-    def _on_handshake(self, conn: Conn) -> None:
+    def _on_handshake(self, conn: Conn, certificates: list[x509.Certificate]) -> None:
+        """The key of the first certificate has signed this handshake."""
         self._stats.handshakes += 1
         conn.done, conn.until = True, float("inf")
         for kind in Kind:  # open them in order: aioquic treats a skipped stream as finished
             conn.quic.send_stream_data(conn.quic.stream_id_for_traffic_class(kind), b"")
-        self._owner.on_open(conn.number, conn.quic.peer_chain(), not conn.dialled, conn.shown)
+        chain = [certificate.public_bytes(Encoding.DER) for certificate in certificates]
+        self._owner.on_open(conn.number, chain, not conn.dialled, conn.shown)
 
     # ---- routing datagrams ----
 
@@ -482,7 +466,7 @@ class PyQuic:
             return None
         if header.packet_type != QuicPacketType.INITIAL:
             return None
-        quic = LaneConnection(config, self._reset_token, self._demand, header.destination_cid)
+        quic = LaneConnection(config, self._reset_token, header.destination_cid)
         conn = self._add_connection(quic, addr, False, header.destination_cid)
         conn.until = now + HANDSHAKE_S
         self._register_connection_id(conn, quic.host_cid)
@@ -532,8 +516,8 @@ def _long_header_connection_id(data: bytes) -> bytes:
 
 
 RELIED_ON = (
-    *("_host_cids", "_initialize", "_is_client", "_local_max_streams_bidi", "_local_max_streams_uni", "_loss"),
-    *("_peer_cid", "_replenish_connection_ids", "_state", "_streams", "_version", "tls"),
+    *("_host_cids", "_is_client", "_local_max_streams_bidi", "_local_max_streams_uni", "_packet_number"),
+    *("_peer_cid", "_replenish_connection_ids", "_state", "_streams", "_version"),
 )
 
 
@@ -544,8 +528,6 @@ def missing_aioquic_attributes() -> list[str]:
     made.connect(("127.0.0.1", 1), 0.0)
     attributes: tuple[tuple[Any, tuple[str, ...]], ...] = (
         (made, RELIED_ON),
-        (made._loss, ("_rtt_initialized", "_rtt_min", "_rtt_smoothed")),
-        (made.tls, ("_peer_certificate", "_peer_certificate_chain", "_request_client_certificate", "session_resumed")),
         (made._host_cids[0], ("stateless_reset_token", "was_sent", "cid")),
     )
     for where, names in attributes:

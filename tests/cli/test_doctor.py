@@ -28,9 +28,9 @@ MOUNTS = """\
 FREE_8G = "MemTotal: 1 kB\nMemAvailable:    8388608 kB\n"
 
 READINGS = [
-    (examine.check_python((3, 11, 7), True), Severity.OK, "3.11.7"),
-    (examine.check_python((3, 10, 1), True), Severity.FAIL, "3.10.1"),
-    (examine.check_python((3, 12, 0), False), Severity.FAIL, "without assertions"),
+    (examine.check_python((3, 14, 8), True), Severity.OK, "3.14.8"),
+    (examine.check_python((3, 13, 1), True), Severity.FAIL, "3.13.1"),
+    (examine.check_python((3, 14, 0), False), Severity.FAIL, "without assertions"),
     (examine.check_rdma_memlock_limit("rxe0 port 1", -1, False), Severity.OK, "rxe0 port 1"),
     (examine.check_rdma_memlock_limit("rxe0 port 1", 8 * MIB, True), Severity.OK, "rxe0 port 1"),
     (

@@ -11,7 +11,7 @@ from pathlib import Path
 from csrc import build_objects
 from workers.commands.table import ROWS
 
-FLAGS = ("-std=gnu11", "-O1", "-g", *build_objects.machine_flags(), "-fPIC", "-Wall", "-Wno-unused-parameter")
+FLAGS = ("-std=gnu23", "-O1", "-g", *build_objects.machine_flags(), "-fPIC", "-Wall", "-Wno-unused-parameter")
 
 
 @cache

@@ -63,7 +63,7 @@ def test_a_node_starts_from_what_a_source_distribution_installs(source: Path, tm
         shutil.copytree(NEWER_LMDB, built(tmp_path) / "build/lmdb")
     run(*PIP, "wheel", *HERE, "-w", tmp_path / "wheel", built(tmp_path), cwd=tmp_path)
     shutil.rmtree(built(tmp_path))
-    assert "-cp311-abi3-linux" in built(tmp_path / "wheel").name, "one wheel for all later versions of Python"
+    assert "-cp314-abi3-linux" in built(tmp_path / "wheel").name, "one wheel for all later versions of Python"
     with zipfile.ZipFile(built(tmp_path / "wheel")) as wheel:
         assert {"nodedb_node/admin/page.html", "nodedb_node/admin/console_views.js"} <= set(wheel.namelist())
     run(*PIP, "install", *HERE, "--target", tmp_path / "site", built(tmp_path / "wheel"), cwd=tmp_path)

@@ -19,7 +19,7 @@ LIBRARY_VARIABLE = "NODEDB_TEST_INSTRUMENTED_CORE"  # set in the process that si
 
 
 def build(flags: list[str], directory: Path) -> Path:
-    command = ["gcc", *flags, "-std=gnu11", *build_objects.machine_flags(), "-fPIC", "-fvisibility=hidden", "-w"]
+    command = ["gcc", *flags, "-std=gnu23", *build_objects.machine_flags(), "-fPIC", "-fvisibility=hidden", "-w"]
     sources = [*build_objects.core_files(), disturbances.IMPLEMENTATION]
     objects = build_objects.compile_all(sources, [*command, disturbances.FLAG], directory)
     bindings = build_objects.object_path(build_objects.BUILD / f"{mutant.NATIVE}.c", build_objects.EXTENSION_OBJECTS)

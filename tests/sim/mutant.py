@@ -78,7 +78,7 @@ def build(mutation: Mutation, directory: Path) -> Path:
     copies = [directory / name.replace("/", "-") for name in names]
     for name, copy in zip(names, copies, strict=True):
         copy.write_text(edited(name, mutation))
-    command = ["gcc", "-O1", "-std=gnu11", *build_objects.machine_flags(), "-fPIC", "-fvisibility=hidden", "-w"]
+    command = ["gcc", "-O1", "-std=gnu23", *build_objects.machine_flags(), "-fPIC", "-fvisibility=hidden", "-w"]
     command.append(disturbances.FLAG)
     objects += build_objects.compile_all([*disturbed, disturbances.IMPLEMENTATION], command, OBJECTS / "unchanged")
     objects += build_objects.compile_all(copies, command, directory)

@@ -98,16 +98,12 @@ class RawPeer:
         while (event := self.quic.next_event()) is not None:
             if isinstance(event, events.HandshakeCompleted):
                 self.handshaken = True
-            elif isinstance(event, events.ConnectionTerminated):
+            elif isinstance(event, events.ConnectionClosing):
                 self.closed = (event.error_code, event.frame_type is None, event.reason_phrase)
             elif isinstance(event, events.StreamDataReceived):
                 self.data += event.data
                 if event.stream_id == 3:
                     self.frames += self._reader.feed(event.data)
-        # A peer's close is reported after its drain time; nobody wants to wait for it here.
-        close = self.quic._close_event
-        if close is not None and self.closed is None and self.quic._state.name == "DRAINING":
-            self.closed = (close.error_code, close.frame_type is None, close.reason_phrase)
         self._transmit()
 
     def _transmit(self) -> None:

@@ -714,8 +714,8 @@ class Protocol:
         try:
             while kind != b"c":
                 kind, body = yield from self._read_copy_message()
-                for rows in incoming.batches(body, last=kind == b"c"):
-                    waiting.append(rows)
+                for batch in incoming.batches(body, last=kind == b"c"):
+                    waiting.append(batch)
                     if count or not form.is_atomic or len(waiting) > SMALL_COPY_BATCHES:
                         self._deferring |= form.is_atomic
                         locks_table = form.is_atomic and not count and (is_alone or form.freeze)
