@@ -125,7 +125,7 @@ def _is_current(output: Path, argv: list[str], digests: dict[str, str]) -> bool:
     try:
         record = json.loads(_record_path(output).read_text())
         unchanged = all(_digest(name, digests) == digest for name, digest in record["inputs"].items())
-    except (OSError, ValueError):  # never built, interrupted, or an input is gone
+    except OSError, ValueError:  # never built, interrupted, or an input is gone
         return False
     if record.get("warned") and "-Werror" in argv:
         return False

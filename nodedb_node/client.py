@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import hiredis
 
@@ -22,8 +22,6 @@ PAUSE_S, PAUSE_S_MAX = 0.05, 1.0  # the first and the longest pause between retr
 TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")  # as redis-py names them in a URL
 TLS_OPTIONS = (*TLS_FILES, "ssl_check_hostname")
 SLOT_ORDER = (b"CLIENT", b"ORDER", b"SLOT")
-
-T = TypeVar("T")
 
 
 class Refused(Exception):
@@ -104,7 +102,7 @@ class ReplyParser:
         return taken
 
 
-def retry_while_busy(work: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
+def retry_while_busy[T](work: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
     """Repeats the work while it raises Busy. After `patience_s` the last Busy is raised, which is a Refused."""
     until, pause_s = time.monotonic() + patience_s, PAUSE_S
     while True:

@@ -69,7 +69,7 @@ def proc_stat_fields(pid: int) -> list[str] | None:
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
             return file.read().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
 
 
@@ -82,7 +82,7 @@ def read_process_resource_usage(pid: int) -> ResourceUsage | None:
         resident_bytes = int(fields[21]) * mmap.PAGESIZE
         sizes = _read_smaps_rollup(pid) if resident_bytes <= PSS_BYTES_MAX else {}
         open_files = len(os.listdir(f"/proc/{pid}/fd"))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return ResourceUsage(
         cpu_seconds=(int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND,

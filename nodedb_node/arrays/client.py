@@ -11,7 +11,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from nodedb_node.arrays.errors import ArrayError, Unavailable, exception_from_reply
@@ -20,8 +20,6 @@ from nodedb_node.client import SLOT_ORDER, TLS_OPTIONS, ErrorReply, tls_context_
 from nodedb_node.errors import NOT_APPLIED
 
 Word = bytes | memoryview | str | int
-T = TypeVar("T")
-R = TypeVar("R")
 
 PATIENCE_S = 30.0  # the timeout of a command with all its retries; an election or a restart takes much less
 PAUSE_S, PAUSE_S_MAX = 0.02, 0.5
@@ -129,7 +127,7 @@ def shared_client_for_url(url: str) -> Client:
     return _clients[key]
 
 
-async def map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterable[T], at_once: int) -> list[R]:
+async def map_concurrently[T, R](function: Callable[[T], Awaitable[R]], items: Iterable[T], at_once: int) -> list[R]:
     """Calls `function` on the items, `at_once` at a time, and returns the results in order. The first failure cancels
     the other calls, and is raised as it is."""
     pending = list(items)

@@ -12,14 +12,12 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from importlib.resources import files
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from nodedb_node.arrays import layout
 from nodedb_node.arrays.client import REFUSED, Client, Word, map_concurrently
 from nodedb_node.arrays.errors import ArrayError, Conflict, TooOld, Unavailable
 from nodedb_node.arrays.layout import PART_BYTES, Blob
-
-T = TypeVar("T")
 
 SCRIPT = files("nodedb_node.arrays").joinpath("catalog.lua").read_bytes()
 SCRIPT_BEYOND_MAXMEMORY = b"#!lua flags=allow-oom\n" + SCRIPT
@@ -63,7 +61,7 @@ def new_random_id() -> str:
     return secrets.token_hex(10)
 
 
-def split_into_batches(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def split_into_batches[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     return (items[start : start + size] for start in range(0, len(items), size))
 
 
@@ -113,7 +111,7 @@ class Dataset:
             blobs += map(layout.parse_blob_name, names)
         return view, blobs
 
-    async def read_consistently(
+    async def read_consistently[T](
         self, view: ReadView, keys: Sequence[str], read: Callable[[ReadView, list[Blob | None]], Awaitable[T]]
     ) -> T:
         """Calls `read` with the keys' blobs in one version. A read of the newest version starts again if a short

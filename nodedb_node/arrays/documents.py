@@ -21,7 +21,7 @@ def parse_document(data: bytes) -> dict[str, Any]:
     """Parses a zarr.json. Returns an empty dict if the data is not a JSON object."""
     try:
         document = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return document if isinstance(document, dict) else {}
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import click
 import msgspec
 from msgspec import Struct
@@ -23,8 +21,6 @@ from nodedb_node.config import Config
 from nodedb_node.errors import UNREADABLE, ExitCode, StartError
 from nodedb_node.placement.overview import Overview
 from nodedb_node.rpc.orders import AnyOrder
-
-T = TypeVar("T", bound=Struct)
 
 node_options = (
     click.option(
@@ -56,7 +52,7 @@ class AdminClient(Struct, frozen=True):
         """Fetches the groups and their moves, as all nodes report them now."""
         return self._get_json("/placement", Overview)
 
-    def _get_json(self, path: str, kind: type[T]) -> T:
+    def _get_json[T: Struct](self, path: str, kind: type[T]) -> T:
         config = load_config(self.config_file, settings_from_flags({"data_dir": self.data_dir}))
         host, port = self._http_address(config)
         raw = http_get(host, port, read_admin_token(config, self.token_file), self._ca_file(config), path)
@@ -73,7 +69,7 @@ class AdminClient(Struct, frozen=True):
     def _ca_file(self, config: Config) -> str:
         return self.ca or (config.http.tls_cert if not self.address else "")
 
-    def send_request(self, order: AnyOrder, answer: type[T]) -> T:
+    def send_request[T: Struct](self, order: AnyOrder, answer: type[T]) -> T:
         """Sends a request and returns its decoded reply. Raises StartError if the node refuses it."""
         config = load_config(self.config_file, settings_from_flags({"data_dir": self.data_dir}))
         host, port = self._http_address(config)

@@ -10,7 +10,7 @@ passed in.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar, cast
+from typing import cast
 
 import msgspec
 from msgspec import Struct
@@ -22,7 +22,6 @@ from nodedb_node.membership.documents import BackupIndexesReply, MetadataDocumen
 from nodedb_node.old_data.member_lists import with_places
 from nodedb_node.rpc.orders import CheckCollections, CheckReply, ResumeHaltedGroups, Scrub
 
-T = TypeVar("T", bound=Struct)
 Ended = Callable[[ReplaceDocumentReply], None]
 NOT_RUNNING = "worker 0 of this node is not running: try again in a moment"
 NOT_NOW = ReplaceDocumentReply(False, NOT_RUNNING)
@@ -63,7 +62,7 @@ class ReplicatedMetadata:
         """Returns the version of the document that `read` returns, or -1 while it is not known."""
         return self._held[number].version if number in self._held else -1
 
-    def read(self, number: int, kind: type[T]) -> T | None:
+    def read[T: Struct](self, number: int, kind: type[T]) -> T | None:
         """Returns the decoded document, or None if there is none yet."""
         held = self._held.get(number)
         if held is None:

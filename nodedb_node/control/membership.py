@@ -15,7 +15,6 @@ import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial, reduce
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -34,7 +33,6 @@ from nodedb_node.placement import splits, table, workers
 from nodedb_node.rpc.orders import CheckCollections, CheckReply, ResumeHaltedGroups, Scrub
 from nodedb_node.transport.addresses import AddressBook, announced_addresses
 
-T = TypeVar("T")
 Decide = Callable[[MembersDocument], MembersDocument]
 AGAIN_S = 0.05
 DECIDE_S = 10.0
@@ -364,7 +362,7 @@ def _worker_count_override(cluster: Cluster, count: int) -> int:
     return 0 if count == cluster.workers else count
 
 
-def resolve_future(ended: asyncio.Future[T], how: T) -> None:
+def resolve_future[T](ended: asyncio.Future[T], how: T) -> None:
     """Sets the future's result, unless it is done or cancelled."""
     if not ended.done():
         ended.set_result(how)

@@ -12,7 +12,6 @@ import os
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -35,7 +34,6 @@ from nodedb_node.native import shm
 from nodedb_node.native.ringset import Message, NativeRingSet, PeerDown
 from nodedb_node.rpc.reports import WorkerState
 
-T = TypeVar("T", bound=Struct)
 KINDS = {messages.UsersUpdate: messages.USERS, messages.ChangeUsersReply: messages.RESULT}
 MESSAGES_PER_TURN = 256
 WORKER_0 = 1  # worker 0's process number
@@ -230,5 +228,5 @@ class UserSync:
         return False
 
 
-def _decode_message(data: bytes, kind: type[T]) -> T:
+def _decode_message[T: Struct](data: bytes, kind: type[T]) -> T:
     return msgspec.msgpack.decode(data, type=kind)

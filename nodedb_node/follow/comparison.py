@@ -31,7 +31,7 @@ class KeyCheck(NamedTuple):
     def matches_reply(self, reply: Any) -> bool:
         try:
             return bool(self.view(reply) == self.wanted)
-        except (TypeError, ValueError):  # an error reply, or none
+        except TypeError, ValueError:  # an error reply, or none
             return False
 
 

@@ -57,7 +57,7 @@ def dumps_equal(ours: bytes, theirs: bytes, now_ms: int) -> bool:
         if kind == KIND_STRING:
             return string_values_equal(RdbReader(theirs).read_string(1)[0], RdbReader(ours).read_string(1)[0])
         return digests(dump_commands(ours), now_ms) == digests(dump_commands(theirs), now_ms)
-    except (Malformed, ValueError):
+    except Malformed, ValueError:
         return False
 
 

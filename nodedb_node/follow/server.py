@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from nodedb_node.client import Busy, Connection, ErrorReply, Refused, retry_while_busy
 from nodedb_node.errors import StartError
 from nodedb_node.follow.stream import Command
-
-T = TypeVar("T")
 
 PATIENCE_S = 120.0
 SCAN_COUNT = b"1000"
@@ -28,7 +26,7 @@ class Server:
             return reply
         raise Busy(str(reply)) if reply.not_applied or reply.unknown else Refused(f"{self._name} replied: {reply}")
 
-    def _with_retries(self, work: Callable[[Connection], T]) -> T:
+    def _with_retries[T](self, work: Callable[[Connection], T]) -> T:
         def attempt() -> T:
             try:
                 self._connection = self._connection or self._connect()

@@ -16,7 +16,7 @@ import shutil
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -40,8 +40,6 @@ LOCK_BYTES = 512
 GROUPS_MIN = 8
 GROUPS_MAX = 1024
 CHECKSUM = re.compile(rb',"crc32":(\d{1,10})}$')
-
-T = TypeVar("T")
 
 
 class NodeFile(Struct, frozen=True, omit_defaults=True):
@@ -378,7 +376,7 @@ def json_with_checksum(contents: NodeFile | LayoutFile) -> bytes:
     return b'%s,"crc32":%d}' % (fields, zlib.crc32(fields))
 
 
-def _decode_file(path: str, name: str, raw: bytes, kind: type[T]) -> T:
+def _decode_file[T](path: str, name: str, raw: bytes, kind: type[T]) -> T:
     try:
         if (found := CHECKSUM.search(raw)) and int(found[1]) != zlib.crc32(raw[: found.start()]):
             raise msgspec.DecodeError("its checksum differs")

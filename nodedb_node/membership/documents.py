@@ -7,7 +7,7 @@ updates to the group's leader. Each document names its cluster, and one from ano
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -119,14 +119,11 @@ class _ClusterIdEnvelope(Struct, frozen=True, array_like=True):
     content: msgspec.Raw
 
 
-T = TypeVar("T", bound=Struct)
-
-
 def encode_with_cluster_id(cluster_id: str, content: Struct) -> bytes:
     return msgspec.msgpack.encode(_ClusterIdEnvelope(cluster_id, msgspec.Raw(msgspec.msgpack.encode(content))))
 
 
-def decode_if_same_cluster(data: bytes, cluster_id: str, kind: type[T]) -> T | None:
+def decode_if_same_cluster[T: Struct](data: bytes, cluster_id: str, kind: type[T]) -> T | None:
     """Decodes a document. Returns None if it is empty or belongs to another cluster."""
     if not data:
         return None

@@ -10,8 +10,6 @@ each reply is bound to its request. A frame is a length and msgpack; what is not
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
@@ -75,9 +73,6 @@ class EncryptedMessage(Struct, frozen=True):
     why: str = ""
 
 
-T = TypeVar("T", JoinRequest, JoinReply, PresenceRequest, NodePresence)
-
-
 def architecture_mismatch(cluster: str, node: str) -> str:
     """Returns the error for a node of another architecture, whose floating-point results could differ."""
     return f"this cluster runs on {cluster}, and a node on {node} cannot join it: move the data with a backup"
@@ -120,7 +115,9 @@ def decode_frame(body: bytes) -> EncryptedMessage:
     return found
 
 
-def decrypt_message(sealed: EncryptedMessage, key: bytes, kind: type[T], bound_to: bytes = b"") -> T:
+def decrypt_message[T: (JoinRequest, JoinReply, PresenceRequest, NodePresence)](
+    sealed: EncryptedMessage, key: bytes, kind: type[T], bound_to: bytes = b""
+) -> T:
     """Decrypts and decodes a message. Raises ValueError if it has another key or was tampered with."""
     try:
         data = ChaCha20Poly1305(key).decrypt(sealed.nonce, sealed.box, sealed.token.encode() + bound_to)

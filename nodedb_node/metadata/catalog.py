@@ -292,7 +292,7 @@ def _is_readable(path: Path) -> bool:
         environment = lmdb.open(
             str(path), max_dbs=TABLES_MAX, max_readers=16, readonly=True, create=False, lib_version=ENGINE_MAJOR
         )
-    except (lmdb.Error, OSError):
+    except lmdb.Error, OSError:
         return True  # the catalog is new, or Catalog.open will report the problem
     # Neither other readers nor a lack of memory are signs of damage.
     with environment, suppress(lmdb.LockError, lmdb.ReadersFullError, lmdb.MemoryError, MemoryError):

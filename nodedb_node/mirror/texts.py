@@ -25,7 +25,7 @@ def parse_time(text: str) -> int:
         if moment.tzinfo is None:
             raise Refused(f"{text!r} has no time zone: add one, {example}")
         return (moment.astimezone(datetime.UTC) - EPOCH) // MILLISECOND
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise Refused(f"{text!r} is not a time: write it {example}") from None
 
 

@@ -650,7 +650,7 @@ class MultiRaft:
         lists = (out.records, out.free, out.after, out.committed, out.bulk, out.work, out.events)
         return RaftOutput(self._number, *lists)
 
-    def _collect_busy_groups(self, now_us: Micros, out: "_TurnBuilder") -> None:
+    def _collect_busy_groups(self, now_us: Micros, out: _TurnBuilder) -> None:
         """Collects the output of the groups that have waited longest, at most groups_per_turn of them."""
         busy, self._busy = self._busy, {}
         if len(busy) > self.config.groups_per_turn:
@@ -668,11 +668,11 @@ class MultiRaft:
                 self._recheck_leader_confirmation(group)
             self._schedule_deadline(group, raft)
 
-    def _collect_snapshot_work(self, now_us: Micros, out: "_TurnBuilder") -> None:
+    def _collect_snapshot_work(self, now_us: Micros, out: _TurnBuilder) -> None:
         out.work, out.committed = self.transfers.take(now_us, out.bulk)
 
     def _collect_group_output(
-        self, now_us: Micros, out: "_TurnBuilder", group: GroupId, raft: Raft, ready: Ready
+        self, now_us: Micros, out: _TurnBuilder, group: GroupId, raft: Raft, ready: Ready
     ) -> None:
         out.readies.append((raft, ready.number))
         for record in ready.records:

@@ -6,7 +6,6 @@ idle connection it has the same few bytes however many groups it covers. This fi
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import TypeAlias
 
 import msgspec
 
@@ -74,7 +73,7 @@ class LaneAck(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=17):
     disk_us: Micros = 0  # the longest recent write to the sender's log (disks.py); 0 = fast, or its version sends none
 
 
-LaneMessage: TypeAlias = Message | LaneHeartbeat | LaneAck
+type LaneMessage = Message | LaneHeartbeat | LaneAck
 
 
 class GroupRecord(msgspec.Struct, frozen=True, gc=False):

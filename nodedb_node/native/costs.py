@@ -16,7 +16,7 @@ class Cost(NamedTuple):
     ns: int = 0
     size: int = 0
 
-    def plus(self, other: "Cost") -> "Cost":
+    def plus(self, other: Cost) -> Cost:
         return Cost(self.calls + other.calls, self.ns + other.ns, self.size + other.size)
 
 

@@ -62,7 +62,7 @@ class Record(Struct, frozen=True):
     data: bytes = b""
     kind: int = 0  # the entry's kind, if the record is an entry
 
-    def rewritten(self) -> "Record":
+    def rewritten(self) -> Record:
         """Returns this record wrapped in a REWRITE record, as compaction copies it forward."""
         return Record(REWRITE, self.group, self.term, self.index, bytes((self.type,)) + self.data, self.kind)
 
@@ -295,7 +295,7 @@ class WalIndex:
             raise MemoryError
         self._end = ffi.new("nd_wal_index_end *")
 
-    def __enter__(self) -> "WalIndex":
+    def __enter__(self) -> WalIndex:
         return self
 
     def __exit__(self, *_: object) -> None:

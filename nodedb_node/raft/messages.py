@@ -8,16 +8,16 @@ Terms and indexes are aliases of int, because they are used in arithmetic. Ident
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any, NewType, Protocol, TypeAlias
+from typing import Any, NewType, Protocol
 
 import msgspec
 
 from nodedb_node.ids import GroupId, NodeNumber
 
 ReplicaId = NewType("ReplicaId", int)  # index of the configuration entry that added the replica; founders: 0
-Term: TypeAlias = int  # 0: before the first election
-LogIndex: TypeAlias = int  # the first entry is 1
-Micros: TypeAlias = int  # microseconds of CLOCK_BOOTTIME
+type Term = int  # 0: before the first election
+type LogIndex = int  # the first entry is 1
+type Micros = int  # microseconds of CLOCK_BOOTTIME
 
 TERM_MAX: Term = 1 << 62  # the highest accepted from a peer, so that the next term fits in a record
 ENTRY_BYTES_MAX = 1 << 32  # the largest accepted from a peer, so that a log's total fits in 64 bits
@@ -228,7 +228,7 @@ class SnapshotResponse(msgspec.Struct, frozen=True, gc=False, array_like=True, t
     quarantine: int = 0
 
 
-Message: TypeAlias = (
+type Message = (
     RequestVote | VoteResponse | AppendEntries | AppendResponse | TimeoutNow | InstallSnapshot | SnapshotResponse
 )
 
@@ -273,7 +273,7 @@ class QuarantineMark(msgspec.Struct, frozen=True, gc=False):
     on: bool
 
 
-Record: TypeAlias = HardState | Truncate | Append | Reset | QuarantineMark
+type Record = HardState | Truncate | Append | Reset | QuarantineMark
 
 # ---- refusals: values, never exceptions ----
 
@@ -320,8 +320,8 @@ class BadChange(msgspec.Struct, frozen=True, gc=False):
     why: str
 
 
-Refusal: TypeAlias = NotLeader | Busy | Transferring | ChangePending | NotCaughtUp | NotReady | BadChange
-Position: TypeAlias = tuple[LogIndex, Term]
+type Refusal = NotLeader | Busy | Transferring | ChangePending | NotCaughtUp | NotReady | BadChange
+type Position = tuple[LogIndex, Term]
 
 # ---- events: facts for the owner; never needed for safety ----
 
@@ -393,7 +393,7 @@ class Halted(msgspec.Struct, frozen=True, gc=False):
     dump: str
 
 
-Event: TypeAlias = (
+type Event = (
     RoleChanged
     | ConfigurationChanged
     | CaughtUp

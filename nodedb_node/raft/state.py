@@ -7,7 +7,6 @@ changes again. No rule of Raft is implemented here.
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.marks import mark
@@ -44,7 +43,7 @@ from nodedb_node.raft.quorum import INFINITY
 NEVER: Micros = INFINITY
 
 # One append's entries: (first index, last index of the log, previous term, last index, term runs, bytes).
-Batch: TypeAlias = tuple[LogIndex, LogIndex, Term, LogIndex, tuple[tuple[LogIndex, Term], ...], int]
+type Batch = tuple[LogIndex, LogIndex, Term, LogIndex, tuple[tuple[LogIndex, Term], ...], int]
 NO_BATCH: Batch = (0, 0, 0, 0, (), 0)
 
 

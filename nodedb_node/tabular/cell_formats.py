@@ -53,7 +53,7 @@ _is_date = lru_cache(1024)(is_date_format)
 def _serial_to_time(serial: float, code: str, epoch: datetime) -> Any:
     try:
         return from_excel(serial, epoch, timedelta=is_timedelta_format(code))
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         raise DateOutOfRange from None
 
 

@@ -161,7 +161,7 @@ def _pandas_range_index(file: pq.ParquetFile) -> dict[str, range]:
     try:
         (index,) = schema.pandas_metadata["index_columns"]
         name, values = index["name"], range(index["start"], index["stop"], index["step"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return {}
     is_current = len(values) == file.metadata.num_rows  # other programs filter rows and keep the metadata
     return {str(name): values} if name is not None and str(name) not in schema.names and is_current else {}

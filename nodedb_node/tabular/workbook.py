@@ -13,7 +13,7 @@ import tempfile
 import warnings
 import weakref
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import IO, Any, NamedTuple
 from xml.parsers import expat
 
@@ -184,7 +184,8 @@ def _read_merged_ranges(sheet: Any) -> list[MergedRange]:
 
 def _iter_rows(sheet: Any) -> Iterator[tuple[Any, ...]]:
     sheet.reset_dimensions()  # some programs declare too few rows
-    return iter(sheet.iter_rows())
+    rows: Iterable[tuple[Any, ...]] = sheet.iter_rows()
+    return iter(rows)
 
 
 def _select_sheet(book: Any, name: str | None) -> Any:

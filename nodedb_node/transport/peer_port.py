@@ -65,7 +65,7 @@ class PeerPort:
     def _accept(self, listener: socket.socket) -> None:
         try:
             connection, _ = listener.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError:  # without a free descriptor, the listener would stay readable; `update` opens it again
             self._close()

@@ -296,6 +296,7 @@ class PyQuic:
     def _configuration(self, is_client: bool) -> QuicConfiguration:
         """Returns the configuration of one connection. aioquic verifies no certificates, because the owner does."""
         assert self._own is not None, "show() comes first"
+        asks_for_certificate = self._demand and not is_client
         return QuicConfiguration(
             alpn_protocols=[ALPN],
             connection_id_length=CID_BYTES,
@@ -308,8 +309,8 @@ class PyQuic:
             certificate_chain=list(self._own.chain),
             private_key=self._own.key,
             supported_versions=[QuicProtocolVersion.VERSION_1],
-            verify_mode=ssl.CERT_OPTIONAL if self._demand and not is_client else ssl.CERT_NONE,
-            certificate_verifier=lambda certificates, server_name: None,
+            verify_mode=ssl.CERT_OPTIONAL if asks_for_certificate else ssl.CERT_NONE,
+            certificate_verifier=(lambda certificates, server_name: None) if asks_for_certificate else None,
         )
 
     def _add_connection(self, quic: LaneConnection, addr: tuple[str, int], dialled: bool, cid: bytes) -> Conn:

@@ -15,7 +15,7 @@ class Desk:
         letters = self.distribution.broadcast([(b"b", b"2")], [], True)
         return letters + self.distribution.acknowledge_when_enforced(worker, request)
 
-    def serving(self, *workers: int) -> "Desk":
+    def serving(self, *workers: int) -> Desk:
         for worker in workers:
             self.distribution.on_worker_start(worker)
             assert OutgoingMessage(worker, None) in self.distribution.on_worker_ack(worker, self.distribution.version)

@@ -27,7 +27,7 @@ class Worker:
         self.numbers = 2  # of samples that were stored: both of BODY
 
     @asynccontextmanager
-    async def enter(self, visit: HttpLoginRequest) -> AsyncIterator["Worker"]:
+    async def enter(self, visit: HttpLoginRequest) -> AsyncIterator[Worker]:
         self.visits.append(visit)
         if self.refuses:
             raise LoginRefused(self.refuses)

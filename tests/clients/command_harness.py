@@ -123,7 +123,7 @@ class Harness:
         """Closes the store; the directory is the caller's."""
         self._lib.harness_close(self._handle)
 
-    def __enter__(self) -> "Harness":
+    def __enter__(self) -> Harness:
         return self
 
     def __exit__(self, *exc: object) -> None:

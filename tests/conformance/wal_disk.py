@@ -54,7 +54,7 @@ class SimSegments:
     def close(self) -> None:
         pass
 
-    def open_io(self, config: IoConfig, sync_us: Any) -> "SimIo":
+    def open_io(self, config: IoConfig, sync_us: Any) -> SimIo:
         return SimIo(self, config)
 
     def make(self, config: IoConfig, number: int, size: int) -> SegmentHeader:
@@ -76,7 +76,7 @@ class SimSegments:
             self.durable[number][off : off + len(data)] = data
             self.dirty = None
 
-    def crash(self, keep: Callable[[int], bool], spoiled: int | None = None) -> "SimSegments":
+    def crash(self, keep: Callable[[int], bool], spoiled: int | None = None) -> SimSegments:
         """Returns the disk after a power cut. Sector i of the unsynced append survives if keep(i). The physical sector
         around the append's sector `spoiled` is filled with noise."""
         after = SimSegments({n: bytes(data) for n, data in self.durable.items()})

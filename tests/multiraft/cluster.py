@@ -30,7 +30,7 @@ STEP_US = 10_000
 class Process:
     """One process and what its disk would hold."""
 
-    def __init__(self, cluster: "Cluster", node: int, generation: int = 1) -> None:
+    def __init__(self, cluster: Cluster, node: int, generation: int = 1) -> None:
         self.node, self.generation = NodeNumber(node), generation
         self.hard: dict[int, HardState] = {}
         self.entries: dict[int, list[Entry]] = defaultdict(list)
@@ -40,14 +40,14 @@ class Process:
         self.disk_waits = False
         self.start(cluster)
 
-    def start(self, cluster: "Cluster") -> None:
+    def start(self, cluster: Cluster) -> None:
         pattern = GroupConfig(group=GroupId(0), node=self.node)
         rows = {GroupId(group): (FOUNDER, self.restored(cluster, group)) for group in cluster.groups_of[self.node]}
         config = MultiConfig(pattern, self.generation, **cluster.options)
         self.multi = cluster.machine(config, rows, random.Random(self.node * 100 + self.generation), cluster.now_us)
         self.commits = CommitQueue(self.multi)
 
-    def restored(self, cluster: "Cluster", group: int) -> Restored:
+    def restored(self, cluster: Cluster, group: int) -> Restored:
         hard = self.hard.get(group, HardState(0, NodeNumber(0), FOUNDER))
         return Restored(
             term=hard.term,

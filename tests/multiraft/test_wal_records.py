@@ -34,7 +34,7 @@ class Model:
         self.quarantined = False
         self.replica, self.removed = 0, False
 
-    def copy(self) -> "Model":
+    def copy(self) -> Model:
         other = Model.__new__(Model)
         other.__dict__ = {k: dict(v) if isinstance(v, dict) else v for k, v in self.__dict__.items()}
         return other

@@ -11,7 +11,7 @@ from tests.process.node import wait_for
 ACCOUNTS, OPENING = 40, 100
 
 
-def transfer(client: "redis.Redis", rng: random.Random) -> None:
+def transfer(client: redis.Redis, rng: random.Random) -> None:
     """Moves money between two random accounts. Three in ten transfers use WATCH."""
     source, target = (b"account:%d" % i for i in rng.sample(range(ACCOUNTS), 2))
     amount = rng.randint(1, 50)

@@ -4,7 +4,6 @@ import contextlib
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import redis
 
@@ -15,7 +14,6 @@ from tools.support.wire import ErrorReply
 
 __all__ = ["BUSY_MACHINE", "PATIENT", "REPLY_S", "ROOT", "Node", "node", "retried", "wait_for"]
 
-T = TypeVar("T")
 # Several tests run at once. Zeroing log files of the default size would be most of what they write to disk.
 # With pinning, the first worker of every node would run on the same core.
 BUSY_MACHINE = {
@@ -28,7 +26,7 @@ BUSY_MACHINE = {
 PATIENT = {"clients.deadline_ms": 60_000}  # for tests that are not about the commands' deadline
 
 
-def retried(call: Callable[[], T], errors: str = "^(UNKNOWN|DEADLINE|OVERLOAD)") -> T:
+def retried[T](call: Callable[[], T], errors: str = "^(UNKNOWN|DEADLINE|OVERLOAD)") -> T:
     """Repeats an idempotent call while it raises or returns an error that matches `errors`, and returns its result.
 
     One slow sync of a busy machine is enough to miss a deadline that a test has shortened.

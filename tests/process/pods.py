@@ -157,7 +157,7 @@ class Pod:
         try:
             connection.request("GET", get["path"])
             return connection.getresponse().status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         finally:
             connection.close()

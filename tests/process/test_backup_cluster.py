@@ -114,7 +114,7 @@ def test_a_node_that_has_some_of_the_keys_only_fetches_the_others_for_a_backup(t
             assert sum(found) == ACCOUNTS * OPENING and found != [OPENING] * ACCOUNTS
 
 
-def stored(one: "redis.Redis") -> bool:
+def stored(one: redis.Redis) -> bool:
     with contextlib.suppress(redis.RedisError):
         return bool(one.mset(dict.fromkeys(KEYS, OPENING)))
     return False

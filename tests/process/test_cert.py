@@ -149,7 +149,7 @@ class Second:
         self.files.make()
         self.files.sealing_key()
 
-    def certified(self) -> "Second":
+    def certified(self) -> Second:
         csr = self.path / "csr.pem"
         csr.write_bytes(x509.load_der_x509_csr(self.key.request("b")).public_bytes(Encoding.PEM))
         pem = cert(self.one, "issue", "--csr", str(csr), "--node", self.node_id).partition("-----END")[0]
@@ -162,7 +162,7 @@ class Second:
             store = catalog.security()
             store.change(store.generation(), [AcknowledgeGeneration(self.node_id, store.generation())])
 
-    def shows(self, der: bytes) -> "Second":
+    def shows(self, der: bytes) -> Second:
         self.files.install(der, self.key)
         return self
 

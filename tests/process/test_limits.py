@@ -75,7 +75,7 @@ def test_more_clients_than_descriptors_are_refused_and_nobody_spins(tmp_path: Pa
         assert first.recv(100) == b"+OK\r\n"
 
 
-def write(client: "redis.Redis", first: int, count: int) -> None:
+def write(client: redis.Redis, first: int, count: int) -> None:
     """`count` acknowledged writes of 1 KiB, in pipelines."""
     for start in range(first, first + count, 100):
         pipeline = client.pipeline(transaction=False)

@@ -34,7 +34,7 @@ def new_token(age_ms: int = 0) -> str:
     return str(uuid.UUID(bytes=bytes(made)))
 
 
-def connect(node: Node, **options: Any) -> "redis.Redis[bytes]":
+def connect(node: Node, **options: Any) -> redis.Redis[bytes]:
     return redis.Redis(port=node.port, retry=None, socket_timeout=5, **options)
 
 
@@ -45,7 +45,7 @@ def insist(node: Node, token: str, *command: str | int) -> Any:
         try:
             with connect(node) as client:
                 return [client.execute_command("ONCE", token, *command)]
-        except (redis.ConnectionError, redis.TimeoutError):
+        except redis.ConnectionError, redis.TimeoutError:
             return None
         except redis.ResponseError as error:
             assert str(error).split()[0] in ("UNKNOWN", "TRYAGAIN", "DEADLINE", "OVERLOAD"), error

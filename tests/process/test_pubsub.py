@@ -143,7 +143,7 @@ def test_a_worker_that_starts_anew_hears_who_listens(node: Node) -> None:
         try:
             with node.client(port=node.worker_ports[1], retry=None) as client:
                 return bool(client.publish("after", "x") == len(left))
-        except (redis.ConnectionError, redis.TimeoutError):
+        except redis.ConnectionError, redis.TimeoutError:
             return False
 
     wait_for(reached, f"the successor to know {len(left)} subscribers", 30.0)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import redis
@@ -31,7 +31,6 @@ pytestmark = pytest.mark.process
 
 FIELDS = (TextField("title", weight=2), TagField("tag"), NumericField("price", sortable=True))
 PASSING = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError)
-T = TypeVar("T")
 
 
 def index(client: redis.Redis, name: str, prefix: str, *fields: Any, kind: IndexType = IndexType.HASH) -> Any:
@@ -41,7 +40,7 @@ def index(client: redis.Redis, name: str, prefix: str, *fields: Any, kind: Index
     return found
 
 
-def patiently(ask: Callable[[], T]) -> T:
+def patiently[T](ask: Callable[[], T]) -> T:
     """While a process starts anew, its questions are to be asked again."""
 
     def look() -> list[T]:

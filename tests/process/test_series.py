@@ -161,7 +161,7 @@ def answers(command: Callable[..., object], *args: object) -> bool:
     """The command was done. A worker that starts anew answers none, or closes the connection."""
     try:
         command(*args)
-    except (redis.ConnectionError, redis.TimeoutError, TryAgainError, ClusterDownError):
+    except redis.ConnectionError, redis.TimeoutError, TryAgainError, ClusterDownError:
         return False
     except redis.ResponseError as error:
         assert str(error).startswith(("UNKNOWN", "DEADLINE")), error

@@ -31,7 +31,7 @@ def sql(client: redis.Redis, text: str) -> Any:
     def look() -> list[Any]:
         try:
             return [client.execute_command("SQL", text)]
-        except (redis.ConnectionError, redis.TimeoutError):
+        except redis.ConnectionError, redis.TimeoutError:
             return []
         except redis.ResponseError as error:
             if isinstance(error, PASSING) or str(error).startswith(("DEADLINE", "UNKNOWN")):

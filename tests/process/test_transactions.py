@@ -336,10 +336,10 @@ def test_the_sum_of_accounts_stays_whatever_is_killed(tmp_path: Path, workers: i
                         done[0] += 1
                         if (total := sum(map(int, client.mget(keys)))) != ACCOUNTS * OPENING:
                             wrong.append(total)
-            except (redis.ConnectionError, redis.TimeoutError, redis.ResponseError):
+            except redis.ConnectionError, redis.TimeoutError, redis.ResponseError:
                 stop.wait(0.05)  # of unknown outcome, as the process died
 
-    def with_watch_errors(client: "redis.Redis", rng: random.Random) -> None:
+    def with_watch_errors(client: redis.Redis, rng: random.Random) -> None:
         with contextlib.suppress(redis.WatchError):
             transfer(client, rng)
 

@@ -31,7 +31,7 @@ from nodedb_node.raft.messages import (
 )
 from tests.raft.group import Group, header
 
-MEMBERS = typing.get_args(Message)
+MEMBERS = typing.get_args(Message.__value__)
 
 
 def test_every_message_has_a_handler() -> None:

@@ -99,7 +99,7 @@ class Journal:
 
     lent, wake, alone, shared, behind = False, None, False, True, False
 
-    def __init__(self, process: "EngineProcess") -> None:
+    def __init__(self, process: EngineProcess) -> None:
         self.process = process
         self._given: deque[tuple[int, int]] = deque()  # entries that are committed, by group
         self._rows = ffi.new("nd_commit[1]")

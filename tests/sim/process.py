@@ -440,7 +440,7 @@ class Process:
             before = known.get(append.group, core.commit)
             known[append.group] = max(before, min(append.commit, append.last_index))
 
-    def _check_match(self, source: "Process", message: AppendResponse) -> None:
+    def _check_match(self, source: Process, message: AppendResponse) -> None:
         """That it is what was said; and true, of a member that lives and was not damaged since."""
         core, log = self.machine.groups.get(message.group), source.logs.get(message.group)
         peer = core.peers.get(message.sender) if core is not None and core.role is Role.LEADER else None

@@ -68,7 +68,7 @@ class Keys(NamedTuple):
     def all(self) -> list[str]:
         return [*self.lists, *self.registers]
 
-    def crowded(self) -> "Keys":
+    def crowded(self) -> Keys:
         """As many keys in fewer vShards: the last list and all registers are beside one of the other lists."""
         registers = [beside(key, "register") for key in self.lists[: len(self.registers)]]
         return Keys([*self.lists[:-1], beside(self.lists[0], "list")], registers)

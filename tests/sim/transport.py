@@ -71,17 +71,17 @@ class Simulation:
     def cut(self, one: NodeId, other: NodeId) -> bool:
         return frozenset((one, other)) in self._cut
 
-    def listen(self, address: Address, links: "SimLinks") -> None:
+    def listen(self, address: Address, links: SimLinks) -> None:
         self._listening[address] = links
 
-    def unlisten(self, address: Address, links: "SimLinks") -> None:
+    def unlisten(self, address: Address, links: SimLinks) -> None:
         if self._listening.get(address) is links:
             del self._listening[address]
 
-    def find(self, address: Address) -> "SimLinks | None":
+    def find(self, address: Address) -> SimLinks | None:
         return self._listening.get(address)
 
-    def wire(self, one: "SimLinks", other: "SimLinks") -> "Wire":
+    def wire(self, one: SimLinks, other: SimLinks) -> Wire:
         wire = Wire(self, one, other)
         self._wires.append(wire)
         return wire
@@ -90,7 +90,7 @@ class Simulation:
 class Wire:
     """One connection: two ends, each with the number its hub knows it by."""
 
-    def __init__(self, sim: Simulation, one: "SimLinks", other: "SimLinks") -> None:
+    def __init__(self, sim: Simulation, one: SimLinks, other: SimLinks) -> None:
         self.sim = sim
         self.ends = (one, other)
         self.numbers = [0, 0]

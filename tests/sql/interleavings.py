@@ -161,7 +161,7 @@ class Interleaving:
         self._count_waiters = count_waiters
         self._history = list[str]()
 
-    def __enter__(self) -> "Interleaving":
+    def __enter__(self) -> Interleaving:
         self.run(0, "".join(f"DELETE FROM {rows}; " for rows in ALL_ROWS) + FIRST_ROWS)
         return self
 

@@ -58,7 +58,7 @@ def columns_of_node(duckdb_cursor, call):
         query = prepare_query(duckdb_cursor, f"SELECT {call}", (), Dialect(True), QueryContext({}))
         rows = query.with_client_column_names(fetch_typed_result(duckdb_cursor.sql(query.text)))
         return [encode_column(column.combine_chunks(), False).cast("binary").to_pylist() for column in rows.columns]
-    except (SqlError, duckdb.Error, OSError):
+    except SqlError, duckdb.Error, OSError:
         return None
 
 

@@ -100,7 +100,7 @@ class QuicPlayer:
 
     def __init__(
         self,
-        stage: "QuicStage",
+        stage: QuicStage,
         node_id: NodeId,
         generation: int,
         port: int = 0,

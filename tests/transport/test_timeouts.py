@@ -23,7 +23,7 @@ STEP_S = 0.01
 class Host:
     """An aioquic carrier with its socket and its owner, in memory."""
 
-    def __init__(self, port: int, hosts: dict[int, "Host"], authority: Authority) -> None:
+    def __init__(self, port: int, hosts: dict[int, Host], authority: Authority) -> None:
         self.port, self.hosts = port, hosts
         self.inbox: list[tuple[bytes, tuple[str, int]]] = []
         self.deaf = self.open = False

@@ -30,7 +30,7 @@ PATIENCE_US = 3_000_000
 
 
 class Worker:
-    def __init__(self, host: "Host", number: int) -> None:
+    def __init__(self, host: Host, number: int) -> None:
         self.name = f"worker-{number}/wal"
         self.directory = LogDirectory(str(host.path / self.name))
         with closing(recover(self.directory)) as found:

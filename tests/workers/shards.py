@@ -41,7 +41,7 @@ class Shard:
 
     awaits_commits = False
 
-    def __init__(self, shards: "Shards", number: int, alone: bool) -> None:
+    def __init__(self, shards: Shards, number: int, alone: bool) -> None:
         self.shards, self.number, self.member = shards, number, NODES[number - 1].member(0)
         self.checkpoints = self.snapshots = self.connected = True
         self.answers: dict[int, bytes] = {}

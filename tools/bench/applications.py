@@ -197,7 +197,7 @@ def required_measurements(rows: Sequence[SummaryRow]) -> list[tuple[str, str]]:
     return sorted(pairs, key=lambda pair: WORKLOADS.index(pair[0]))
 
 
-def measure(directory: Path, rows: Sequence[SummaryRow], runs: int, seconds: float) -> Generator[Sample, None, None]:
+def measure(directory: Path, rows: Sequence[SummaryRow], runs: int, seconds: float) -> Generator[Sample]:
     pairs = required_measurements(rows)
     for workload, _ in pairs:
         client_command(workload)  # a failed installation ends the benchmark before any server starts

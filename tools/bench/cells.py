@@ -13,7 +13,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from tools.bench import proc
 from tools.bench.servers import Server
@@ -73,9 +73,6 @@ class Disturbable(Protocol):
     def foreign_percent(self) -> float: ...
 
 
-Measured = TypeVar("Measured", bound=Disturbable)
-
-
 def measure_command(
     server: Server, cell: BenchCommand, load: LoadSettings, round_number: int, rates: dict[tuple[str, str], float]
 ) -> Measurement:
@@ -93,7 +90,7 @@ def measure_command(
     return least_disturbed(measure, load.tries)
 
 
-def least_disturbed(measure: Callable[[], Measured], tries: int) -> Measured:
+def least_disturbed[Measured: Disturbable](measure: Callable[[], Measured], tries: int) -> Measured:
     """Repeats a measurement while other processes disturb it, and returns the best attempt."""
     attempts = []
     for _ in range(tries):

@@ -144,7 +144,7 @@ def _running_node(directory: Path, checkout: Path, workers: int) -> Iterator[Ser
 
 def compare(
     directory: Path, baseline: Path | None, names: Sequence[str], workers: int, clients: int, rounds: int, scale: float
-) -> Generator[Result, None, None]:
+) -> Generator[Result]:
     """Raises BenchFailed."""
     missing = {WORKLOADS[name].program for name in names if not shutil.which(WORKLOADS[name].program)}
     if missing := missing | (set() if installed_versions() else {"postgresql"}):

@@ -97,7 +97,7 @@ def running_version(directory: Path, checkout: Path, workers: int, replicated: b
 
 def compare(
     directory: Path, baseline: Path, workers: int, replicated: bool, workloads: Sequence[str], turns: int
-) -> Generator[Comparison, None, None]:
+) -> Generator[Comparison]:
     with contextlib.ExitStack() as stack:
         servers = [
             stack.enter_context(running_version(directory / "baseline", baseline, workers, replicated)),

@@ -126,9 +126,7 @@ def describe(shape: Shape, by_slot: Result, strict: Result) -> Iterator[str]:
         )
 
 
-def compare(
-    directory: Path, shapes: Sequence[Shape], workers: int, replicated: bool, turns: int
-) -> Generator[str, None, None]:
+def compare(directory: Path, shapes: Sequence[Shape], workers: int, replicated: bool, turns: int) -> Generator[str]:
     with running_server(directory / "pipelines", workers, replicated) as server:
         for shape in shapes:
             yield from describe(shape, *measure(server, shape, turns))

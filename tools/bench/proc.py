@@ -32,7 +32,7 @@ class ProcessStat:
 def read_stat(pid: int) -> ProcessStat | None:
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     name_end = text.rindex(")")
     fields = text[name_end + 2 :].split()
@@ -123,7 +123,7 @@ def pss_bytes(pid: int) -> int:
     total, exempt = 0, False
     try:
         text = Path(f"/proc/{pid}/smaps").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
     for line in text.splitlines():
         key = line.split(None, 1)[0]

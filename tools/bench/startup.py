@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from nodedb_node.admin.usage import read_process_resource_usage
 from nodedb_node.control.reports import LINGER_S
@@ -25,8 +24,6 @@ from tools.support.ports import free_ports
 CLUSTER_SETTINGS = {"NODEDB_WAL_SEGMENT_BYTES": str(20 << 20)}
 SETTLE_S = 20.0  # the time allowed for balancing, per node
 POLL_S = 2.0
-
-Name = TypeVar("Name")
 
 
 @dataclass(frozen=True)
@@ -64,7 +61,7 @@ def measure(node: NodeServer, load: LoadSettings, starts: int, idle_seconds: flo
     )
 
 
-def measure_idle_cpu(pids: dict[Name, int], seconds: float) -> dict[Name, float]:
+def measure_idle_cpu[Name](pids: dict[Name, int], seconds: float) -> dict[Name, float]:
     before = {name: proc.process_cpu_seconds(pid) for name, pid in pids.items()}
     time.sleep(seconds)
     return {name: 100 * (proc.process_cpu_seconds(pid) - before[name]) / seconds for name, pid in pids.items()}

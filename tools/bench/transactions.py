@@ -279,9 +279,7 @@ def measure(clusters: Sequence[SlowableCluster], workload: Workload, options: Op
         ]
 
 
-def compare(
-    directory: Path, baseline: Path, names: Sequence[str], options: Options
-) -> Generator[Comparison, None, None]:
+def compare(directory: Path, baseline: Path, names: Sequence[str], options: Options) -> Generator[Comparison]:
     """The library that delays syncs changes how the log is written, so its rows get clusters of their own."""
     for has_delays in (False, True):
         if not (chosen := [name for name in names if bool(WORKLOADS[name].slow_sync_ms) == has_delays]):

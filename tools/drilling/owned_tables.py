@@ -110,7 +110,7 @@ class OwnedTableClient:
         )
         try:
             self._done["rows written under unique names"] += cursor.execute(self._rng.choice(statements)).rowcount
-        except (psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation):
+        except psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation:
             self._done["writes that a constraint refused"] += 1
         return []
 

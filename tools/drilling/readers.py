@@ -69,7 +69,7 @@ class ReadCheckClients(ClientThreads):
         while not self._stopping.is_set():
             try:
                 work(rng)
-            except (OSError, InterruptedByFault):
+            except OSError, InterruptedByFault:
                 self._stopping.wait(RECONNECT_S)
 
     def _connect(self, rng: random.Random, timeout_s: float = REPLY_S_MAX) -> Connection:

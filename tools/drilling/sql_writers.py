@@ -320,7 +320,7 @@ class SqlWriters(ClientThreads):
                         if self._stopping.wait(rng.uniform(0, THINK_S_MAX)):
                             return
                         step(ports)
-            except (OSError, psycopg.OperationalError):
+            except OSError, psycopg.OperationalError:
                 pass  # The node is down.
             except (Refused, Unknown) as error:
                 self.done[f"SQL statements with the outcome {type(error).__name__.lower()}"] += 1

@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar, Self, TypeVar
+from typing import TYPE_CHECKING, ClassVar, Self
 
 from nodedb_node.cli.http import http_get
 from tools.support import live, starts
@@ -30,7 +30,6 @@ READY_S = 60.0
 REPLY_S = 90.0  # by default, redis-py sends a command again after 5 s
 VERB_S = 600.0
 PROGRAM = ("-P", "-m", "nodedb_node")
-T = TypeVar("T")
 
 
 class Failed(Exception):
@@ -262,13 +261,13 @@ def alive(pid: int) -> bool:
     """Whether any thread of the process runs. Its files, locks and ports stay open until the last one has ended."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     state, threads = fields[0], int(fields[17])
     return state not in ("Z", "X") or threads > 1
 
 
-def wait_for(condition: Callable[[], T], what: str, seconds: float = 30.0) -> T:
+def wait_for[T](condition: Callable[[], T], what: str, seconds: float = 30.0) -> T:
     """Polls the condition and returns its first true value. Raises AssertionError with `what` after `seconds`."""
     began = time.monotonic()
     while True:

@@ -6,7 +6,6 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import redis
 import zarr
@@ -18,8 +17,6 @@ from tools.support.node import Node
 DEADLINE_S = 600.0  # an emulated node on a busy machine needs minutes
 HAS_MENDED_LMDB = "from nodedb_node.native.store import lmdb_version; assert lmdb_version() >= (0, 9, 30)"
 SETTINGS = {"NODEDB_CPU_PIN": "false"}
-
-T = TypeVar("T")
 
 
 class InstalledNode(Node):
@@ -53,7 +50,7 @@ class InstalledNode(Node):
         return [f"--join=127.0.0.1:{self.peer_port}", "--token", words[words.index("--token") + 1]]
 
 
-def until(attempt: Callable[[], T]) -> T:
+def until[T](attempt: Callable[[], T]) -> T:
     """Repeats an attempt until it returns something true. Errors of a node count as "not yet"."""
     deadline = time.monotonic() + DEADLINE_S
     while True:

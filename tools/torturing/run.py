@@ -112,7 +112,7 @@ class TortureRun:
             if not self._done:  # an earlier attempt has damaged the node
                 subject.end()
             return self._done if finding.kind == wanted.kind and self._done else None
-        except (Inconclusive, Failed):
+        except Inconclusive, Failed:
             return None
         return None
 

@@ -154,7 +154,7 @@ class RoundExecutor:
             for batch in full.batches:
                 self._run_batch(batch)
             self.counts["commands above maxmemory"] += self.counts["commands"] - before
-        except (Finding, Inconclusive):
+        except Finding, Inconclusive:
             self._connect()  # replies may be outstanding
             with contextlib.suppress(Finding, Inconclusive):
                 self._limit_memory(0)  # for the next round

@@ -283,7 +283,7 @@ class AccessControl:
     # ---- authentication ----
 
     async def authenticate(
-        self, conn: int, gen: int, name: bytes, password: bytes, where: str, of: "ClientDescription"
+        self, conn: int, gen: int, name: bytes, password: bytes, where: str, of: ClientDescription
     ) -> None:
         """Checks the password and authenticates the connection. Raises Denied with the error reply."""
         self._engine.set_connection_user(conn, gen, (await self.verify_credentials(name, password, where, of)).compiled)
@@ -294,7 +294,7 @@ class AccessControl:
         if known is not None:
             self._engine.set_connection_user(conn, gen, known.compiled)
 
-    async def verify_credentials(self, name: bytes, password: bytes, where: str, of: "ClientDescription") -> LoadedUser:
+    async def verify_credentials(self, name: bytes, password: bytes, where: str, of: ClientDescription) -> LoadedUser:
         """Verifies the password and returns the user. Raises Denied with the error reply."""
         for _ in range(TRIES_MAX):
             known = self._known.get(name)
@@ -311,7 +311,7 @@ class AccessControl:
         self._record_auth_failure(name, where, of)
         raise Denied(WRONGPASS)
 
-    async def verify_scram_proof(self, name: bytes, transcript: bytes, proof: bytes, of: "ClientDescription") -> bytes:
+    async def verify_scram_proof(self, name: bytes, transcript: bytes, proof: bytes, of: ClientDescription) -> bytes:
         """Returns the server's signature. Raises Denied with the error reply."""
         known = self._known.get(name)
         try:
@@ -330,7 +330,7 @@ class AccessControl:
         what = "too many failed authentications from this address"
         return Denied(Kind.OVERLOAD.value.format(retry_ms=refusal.wait_ms, what=what))
 
-    def _record_auth_failure(self, name: bytes, where: str, of: "ClientDescription") -> None:
+    def _record_auth_failure(self, name: bytes, where: str, of: ClientDescription) -> None:
         now_us = self._now_us()
         self._metrics.auth_failures += 1
         if self._lines.take_token(now_us):
@@ -347,7 +347,7 @@ class AccessControl:
         """Reports an engine's denial to control, for ACL LOG."""
         self._report_denial(messages.AclLogEntry(reason, "toplevel", what, user, client, wall_ms()))
 
-    def report_engine_denials(self, describe: Callable[[int, int], "ClientDescription"]) -> None:
+    def report_engine_denials(self, describe: Callable[[int, int], ClientDescription]) -> None:
         """Reports C's denials to control, for ACL LOG. `describe` identifies a connection's client."""
         while denial := self._engine.next_denial():
             of = describe(denial.conn, denial.gen)

@@ -14,12 +14,10 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from workers.acl.scram import Verifier
 from workers.acl.user import User
 
-T = TypeVar("T")
 # RFC 9106 and OWASP's second choice: 19 MiB, 2 passes; about 40 ms of one core.
 MEMORY_KIB, PASSES, LANES, HASH_BYTES, SALT_BYTES = 19_456, 2, 1, 32, 16
 VERIFIED_MAX = 4_096
@@ -82,7 +80,7 @@ class PasswordVerifier:
         self._hasher = Argon2Hasher()
         self._decoy = ""
 
-    async def run_in_thread(self, work: Callable[[], T]) -> T:
+    async def run_in_thread[T](self, work: Callable[[], T]) -> T:
         """Runs a hashing function in the password thread. Raises HashQueueFull."""
         if self._waiting >= WAITING_MAX:
             raise HashQueueFull

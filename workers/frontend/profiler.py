@@ -8,7 +8,7 @@ import resource
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, chain, islice
-from typing import Any, TypeVar
+from typing import Any
 
 from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.native.costs import SAMPLE_RATIO, CommandCosts, Cost
@@ -23,17 +23,16 @@ QUIET_COMMANDS_PER_S = 2000  # below this rate, LATENCY TOP times every command,
 RATE_WINDOW_US = 100_000
 CLIENTS_SENT = 256  # more than are shown, since each worker has only a part of a client's cost
 
-K = TypeVar("K")
 Key = tuple[int, bytes]
 
 
-def add_costs(totals: dict[K, Cost], more: Iterable[tuple[K, Cost]]) -> dict[K, Cost]:
+def add_costs[K](totals: dict[K, Cost], more: Iterable[tuple[K, Cost]]) -> dict[K, Cost]:
     for name, cost in more:
         totals[name] = totals[name].plus(cost) if name in totals else cost
     return totals
 
 
-def _costliest_first(costs: dict[K, Cost]) -> list[tuple[K, Cost]]:
+def _costliest_first[K](costs: dict[K, Cost]) -> list[tuple[K, Cost]]:
     """Alternates between the order by time and the order by bytes."""
     by_time = sorted(costs.items(), key=lambda item: -item[1].ns)
     by_size = sorted(costs.items(), key=lambda item: -item[1].size)

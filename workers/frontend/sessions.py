@@ -178,7 +178,7 @@ class CommandContext:
     """Implements HandlerContext (workers/frontend/context.py) for one command of one connection."""
 
     def __init__(
-        self, sessions: "CommandDispatcher", command: PythonCommand, session: Session, db: int | None = None
+        self, sessions: CommandDispatcher, command: PythonCommand, session: Session, db: int | None = None
     ) -> None:
         boot = sessions.host.boot
         self.session, self.conn = session, command.conn

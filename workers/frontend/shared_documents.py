@@ -14,7 +14,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -29,7 +29,6 @@ AGAIN_S = 0.1
 REFRESH_S = 1.0  # how long the lookup of an unknown name waits for the leader of group 0
 TRIES = 20  # attempts at a change that conflicts with concurrent ones
 BEHIND = "TRYAGAIN this node is still receiving the cluster's indexes, tables and functions: try again in a moment"
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 class DocumentConsumer(Protocol):
@@ -63,7 +62,7 @@ def can_read_from_leader(boot: BootParams) -> bool:
     return boot.cluster is not None and len(boot.cluster.nodes) > 1
 
 
-class SharedDocument(Generic[T]):
+class SharedDocument[T: msgspec.Struct]:
     """One worker's access to a document that the cluster shares."""
 
     def __init__(

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import chain
-from typing import Any, ClassVar, TypeVar, get_args
+from typing import Any, ClassVar, get_args
 
 from nodedb_node.clocks.system import now_us
 from nodedb_node.host.boot import BootParams
@@ -33,10 +33,9 @@ LEASE_S = 60.0  # a journal that is not read for so long is closed
 READ_EVERY_S = 2.0
 MISSED = "TRYAGAIN a flush or a restart has interrupted the scan of all keys: try again"
 TOO_FAST = "DEADLINE the keys change faster than they can be read: try again under less load"
-T = TypeVar("T")
 
 
-async def gather_or_raise(requests: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_or_raise[T](requests: Iterable[Awaitable[T]]) -> list[T]:
     """Waits for all requests, and then raises the first error."""
     found = await asyncio.gather(*requests, return_exceptions=True)
     for reply in found:

@@ -182,7 +182,7 @@ class Sentinel:
         try:
             offer = msgspec.msgpack.decode(await members.ask(node.number, 0, Type.SENTINEL, b"", POLL_MS), type=Offer)
             self._peers[node.number] = replace(offer, host=offer.host or node.host)
-        except (resp.ReplyError, msgspec.DecodeError):
+        except resp.ReplyError, msgspec.DecodeError:
             self._peers.pop(node.number, None)
         finally:
             self._polled.discard(node.number)

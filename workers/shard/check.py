@@ -71,8 +71,8 @@ class IntegrityChecker:
             return f"the node could not finish it ({error}); run the command again"
 
     async def _run_check(self, order: CheckCollections) -> CheckReply | str:
-        checked: CheckReply
-        (checked,) = await self._workers.ask([self._worker_of_vshard(order.cursor.vshard)], order, CheckReply)
+        worker = self._worker_of_vshard(order.cursor.vshard)
+        checked: CheckReply = (await self._workers.ask([worker], order, CheckReply))[0]
         for found in filter(is_repairable, checked.findings) if order.repair else ():
             if found.part == EXPIRY:
                 continue

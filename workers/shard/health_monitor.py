@@ -96,7 +96,7 @@ class HealthMonitor:
     async def _fetch_node_latencies(self, node: int) -> Latencies:
         try:
             return msgspec.msgpack.decode(await self._request(node), type=Latencies)
-        except (resp.ReplyError, msgspec.DecodeError):  # the node is down
+        except resp.ReplyError, msgspec.DecodeError:  # the node is down
             return Latencies()
 
 

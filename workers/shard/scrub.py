@@ -86,7 +86,7 @@ class Scrubber:
         self._counted_bytes, self._saved_s, self._retry_s, self._measure_s = 0, 0.0, 0.0, 0.0
         try:
             self._position = msgspec.json.decode(self._file.read_bytes(), type=Position)
-        except (OSError, ValueError, msgspec.DecodeError):  # as after a restore: existing rows are scrubbed at once
+        except OSError, ValueError, msgspec.DecodeError:  # as after a restore: existing rows are scrubbed at once
             self._save_progress(Position(time.time(), 0 if interval_s and store.data_bytes() else None))
 
     def _save_progress(self, position: Position) -> None:

@@ -12,7 +12,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -74,9 +74,6 @@ class IndexOrTable(Protocol):
         (csrc/groups/engines/feed.h)."""
 
 
-D = TypeVar("D", bound=IndexOrTable)
-
-
 class SidecarSpec(NamedTuple):
     """Describes one kind of sidecar process."""
 
@@ -98,7 +95,7 @@ class WaitingRequest(NamedTuple):
     ready: asyncio.Future[str]  # the error, or ""
 
 
-class Sidecar(Generic[D]):
+class Sidecar[D: IndexOrTable]:
     """Manages one worker's sidecar process of one kind."""
 
     def __init__(

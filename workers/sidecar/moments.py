@@ -16,7 +16,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 import msgspec
 
@@ -35,7 +35,6 @@ RETRIED = ("TRYAGAIN", "CLUSTERDOWN")  # not all of NOT_APPLIED: OVERLOAD and DE
 BRIEF_S = 0.005  # a read that takes so little delays transactions no more than the wait for a pause does
 WRITERS_SHARE = 4  # after the pause of a listing, transactions get so many times its length
 WRITERS_S_MAX = 0.25
-T = TypeVar("T")
 
 
 class Sequencer(Protocol):
@@ -62,7 +61,7 @@ class PauseLength:
         self._needed_ms = max(int(1000 * seconds), self._needed_ms * 3 // 4)
 
 
-async def run_between_transactions(
+async def run_between_transactions[T](
     ask: Callable[[int, PauseTransactions], Awaitable[bytes]],
     shares: list[Share],
     deadline_ms: int,
@@ -150,7 +149,7 @@ class Moments:
     def copy_metrics(self, metrics: Any) -> None:
         """It has none."""
 
-    async def in_pause(self, snapshot: Callable[[], Awaitable[T]], shares: list[Share] | None = None) -> T:
+    async def in_pause[T](self, snapshot: Callable[[], Awaitable[T]], shares: list[Share] | None = None) -> T:
         """Runs `snapshot` while distributed transactions wait. Raises ReplyError."""
         shares = shares or self._leaders.group_vshards_by_leader([0])
         deadline_ms = self._host.engine.timeouts.command_ms
@@ -161,7 +160,7 @@ class Moments:
         if (wait_s := self._listings_wait_until_s - self._host.loop.time()) > 0:
             await asyncio.sleep(wait_s)
 
-    async def in_listing_pause(self, snapshot: Callable[[], Awaitable[T]], shares: list[Share] | None) -> T:
+    async def in_listing_pause[T](self, snapshot: Callable[[], Awaitable[T]], shares: list[Share] | None) -> T:
         """Like `in_pause`. The next listing waits only if transactions have run since the previous pause."""
         now, before = self._host.loop.time, self._length.position
         began_s = now()
@@ -171,7 +170,7 @@ class Moments:
             self._listings_wait_until_s = min(until_s, now() + WRITERS_S_MAX)
         return found
 
-    async def read(self, query: Callable[[], Awaitable[T]], history: ReadHistory | None = None) -> T:
+    async def read[T](self, query: Callable[[], Awaitable[T]], history: ReadHistory | None = None) -> T:
         """Returns the result of a run of `query` that saw no transaction in part. Transactions wait for that run only
         if it is brief, or if one has disturbed a first run. Raises ReplyError."""
         history = history or self._history
@@ -197,7 +196,7 @@ class Moments:
         result, history.quiet_stamp = await self.in_pause(stamped)
         return result
 
-    async def patiently(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def patiently[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeats the attempt through temporary failures, such as a change of leader. Raises ReplyError."""
         loop = self._host.loop
         until_s = loop.time() + self._host.engine.timeouts.retry_ms / 1000

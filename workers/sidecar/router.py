@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, ClassVar, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 import msgspec
 
@@ -27,10 +27,6 @@ from workers.sidecar.wire import Routed, Share
 
 NO_LEADER = "CLUSTERDOWN some keys have no leader now: try again in a moment"
 HAND_OVER_S = 0.5  # how long a query waits for groups that are between two leaders
-
-C = TypeVar("C")
-C_contra = TypeVar("C_contra", contravariant=True)
-S = TypeVar("S")
 
 
 class ClusterClient(Protocol):
@@ -62,7 +58,7 @@ class ClusterClient(Protocol):
         """Sends a message to the channel's subscribers on all nodes."""
 
 
-class Service(Protocol[C_contra]):
+class Service[C](Protocol):
     """The part of an engine that runs in the worker."""
 
     FEED: ClassVar[int]  # the engine's ND_FEED_* number in csrc/groups/engines/feed.h
@@ -73,7 +69,7 @@ class Service(Protocol[C_contra]):
     @property
     def sidecar(self) -> Sidecar[Any]: ...
 
-    def adopt(self, catalog: C_contra, /) -> None:
+    def adopt(self, catalog: C, /) -> None:
         """Applies the engine's declarations from a new version of the catalog."""
 
     async def answer(self, request: Any) -> Any:
@@ -100,7 +96,7 @@ class WorkerCalls(Protocol):
     def publish(self, channel: bytes, message: bytes) -> None: ...
 
 
-class Router(Generic[C]):
+class Router[C]:
     """Owns one worker's engine services, and implements ClusterClient for them."""
 
     def __init__(
@@ -129,7 +125,7 @@ class Router(Generic[C]):
         self._attached.append(service)
         self._by_request |= dict.fromkeys(service.REQUESTS, service)
 
-    def service(self, engine: type[S]) -> S:
+    def service[S](self, engine: type[S]) -> S:
         """This worker's service of an engine."""
         return next(service for service in self._services if isinstance(service, engine))
 

@@ -12,7 +12,7 @@ REFUSALS = RETRYABLE - {"MOVED"} | {"EXECABORT", "OOM", "READONLY", "BUSY", "MIS
 NO_REPLY = ErrorReply(b"-UNKNOWN the connection has ended")
 
 Words = tuple[bytes | str | int, ...]
-Exchange = Generator[list[Words], Any, None]
+Exchange = Generator[list[Words], Any]
 """Yields a command or a transaction, and is sent its last reply."""
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import re
 import zlib
-from typing import TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -23,7 +22,6 @@ DIGEST_BYTES = 32
 OWNER = "owner"
 NEWEST = "newest"
 HISTORY = re.compile(r"\d{13}-[0-9a-f]{8}")
-T = TypeVar("T")
 
 
 class ArchiveDamaged(Refused):
@@ -107,7 +105,7 @@ def encode(name: str, content: object) -> bytes:
     return MAGIC + VERSION + _digest(name, body) + body
 
 
-def decode(name: str, data: bytes, kind: type[T]) -> T:
+def decode[T](name: str, data: bytes, kind: type[T]) -> T:
     """Verifies and decodes an object. Raises ArchiveDamaged, or Refused for an object of a newer version."""
     at = len(MAGIC + VERSION)
     body = data[at + DIGEST_BYTES :]

@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 import obstore
@@ -27,7 +27,6 @@ from nodedb_node.mirror.archive.layout import (
     NewestHistoryPointer,
 )
 
-T = TypeVar("T")
 NO_HEAD = "the history {} has no usable head"
 
 
@@ -80,18 +79,18 @@ class ArchiveStorage:
         with self._translate_storage_errors():
             try:
                 return bytes(obstore.get(self._store, name).bytes())
-            except (exceptions.NotFoundError, FileNotFoundError):
+            except exceptions.NotFoundError, FileNotFoundError:
                 return None
 
-    def find(self, name: str, kind: type[T]) -> T | None:
+    def find[T](self, name: str, kind: type[T]) -> T | None:
         """Returns the decoded object, or None if it does not exist."""
         data = self._get(name)
         return None if data is None else layout.decode(name, data, kind)
 
-    def read(self, name: str, kind: type[T]) -> T:
+    def read[T](self, name: str, kind: type[T]) -> T:
         return self.read_with_digest(name, kind)[0]
 
-    def read_with_digest(self, name: str, kind: type[T]) -> tuple[T, bytes]:
+    def read_with_digest[T](self, name: str, kind: type[T]) -> tuple[T, bytes]:
         data = self._get(name)
         if data is None:
             raise ArchiveDamaged(f"the object {name} is missing")

@@ -204,7 +204,7 @@ class RoleManager:
         try:
             async with asyncio.timeout(ANSWER_S):
                 welcome = await greet_source(upstream, self._node.owner)
-        except (Refused, TimeoutError):
+        except Refused, TimeoutError:
             return
         if upstream.phase is MirrorPhase.SWITCHING:
             raise Refused(SWITCH_GOES_ON)

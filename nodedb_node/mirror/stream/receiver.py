@@ -238,7 +238,7 @@ class ReplicationStream:
                 return {at.group: GroupLogCursor(at.first, at.stop, at.index) for at in found}
             await self._wait_for_reply()
 
-    async def copy(self, mark: MergeBookmark) -> AsyncGenerator[list[Record], None]:
+    async def copy(self, mark: MergeBookmark) -> AsyncGenerator[list[Record]]:
         """Yields the rows of the vShards that are not copied yet. The bookmark is valid after each batch, and gets
         `ready_at` before the last. vShard 0 is copied first and the others from later checkpoints, so that no later
         transaction lacks its commit record."""

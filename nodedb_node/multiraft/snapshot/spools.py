@@ -121,7 +121,7 @@ class IncomingSnapshotFile:
         self._may_stage = True
 
     @classmethod
-    def create(cls, path: str, manifest: Manifest, floor_bytes: int = 0) -> "IncomingSnapshotFile":
+    def create(cls, path: str, manifest: Manifest, floor_bytes: int = 0) -> IncomingSnapshotFile:
         """Creates an empty file. Raises OSError, leaving no file, if it would take free space below floor_bytes."""
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         head = msgspec.msgpack.encode(manifest)
@@ -140,7 +140,7 @@ class IncomingSnapshotFile:
         return cls(path, fd, manifest)
 
     @classmethod
-    def restore(cls, path: str) -> tuple["IncomingSnapshotFile", int] | None:
+    def restore(cls, path: str) -> tuple[IncomingSnapshotFile, int] | None:
         """Reopens a file after a restart. Returns it with the number of valid leading chunks. If its manifest is
         unreadable, deletes it and returns None."""
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
@@ -181,7 +181,7 @@ class IncomingSnapshotFile:
             return False
         try:
             next(self._staging.steps)
-        except (OSError, SnapshotDamaged):  # install() starts over, and reports the error if it remains
+        except OSError, SnapshotDamaged:  # install() starts over, and reports the error if it remains
             self._stop_staging()
         return True
 
@@ -357,7 +357,7 @@ class _Installer:
         self._needed = 0
         return self._reader.take(length)
 
-    def _run(self) -> Generator[None, None, None]:
+    def _run(self) -> Generator[None]:
         magic, group, vshards, index, term, state_bytes = HEAD.unpack((yield from self._read_when_received(HEAD.size)))
         expected = (self._manifest.group, self._manifest.index, self._manifest.entry_term)
         is_known = magic in (MAGIC, MAGIC_BYTES_DIGEST)

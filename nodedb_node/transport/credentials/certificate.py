@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import warnings
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -33,9 +32,6 @@ _UNDERSTOOD = frozenset(
         ExtensionOID.SUBJECT_KEY_IDENTIFIER,
     }
 )
-
-
-T = TypeVar("T", bound=x509.ExtensionType)
 
 
 class LeafCertificate(Struct, frozen=True, kw_only=True):
@@ -132,7 +128,7 @@ def _subject_uri(extensions: x509.Extensions) -> str | Refusal:
     return uris[0]
 
 
-def _find_extension(extensions: x509.Extensions, kind: type[T]) -> T | None:
+def _find_extension[T: x509.ExtensionType](extensions: x509.Extensions, kind: type[T]) -> T | None:
     """Returns the value of an extension, or None if it is absent."""
     try:
         return extensions.get_extension_for_class(kind).value

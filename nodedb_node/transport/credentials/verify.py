@@ -89,7 +89,7 @@ def _find_issuer(leaf: LeafCertificate, trust: Trust) -> Authority | Refusal:
     for authority in named:
         try:
             leaf.certificate.verify_directly_issued_by(authority.certificate)
-        except (InvalidSignature, ValueError, TypeError):
+        except InvalidSignature, ValueError, TypeError:
             continue
         return authority
     return Refusal(

@@ -43,7 +43,7 @@ class Author(Base):
     settings: orm.Mapped[dict | None] = orm.mapped_column(JSONB)
     photo: orm.Mapped[bytes | None]
     joined: orm.Mapped[datetime.datetime] = orm.mapped_column(server_default=sa.func.now())
-    books: orm.Mapped[list["Book"]] = orm.relationship(back_populates="author", cascade="all, delete-orphan")
+    books: orm.Mapped[list[Book]] = orm.relationship(back_populates="author", cascade="all, delete-orphan")
 
 
 class Book(Base):

@@ -23,7 +23,7 @@ EXPIRING, LIFE_MS = TAGS[0] + b"limit", 1_000_000  # at first the only key of it
 
 
 class WatchedShard(Shard):
-    def __init__(self, world: "World", number: int, alone: bool) -> None:
+    def __init__(self, world: World, number: int, alone: bool) -> None:
         super().__init__(world, number, alone)
         if number != VICTIM:
             self.log.compact({})

@@ -20,7 +20,7 @@ def parse_cell_values(words: Sequence[bytes], dtype: np.dtype[Any]) -> NDArray[A
     """Parses cell values. Floats are rounded to the type, and a value outside its range is an error."""
     try:
         return _convert_to_dtype(words, dtype)
-    except (ValueError, OverflowError, KeyError, FloatingPointError):
+    except ValueError, OverflowError, KeyError, FloatingPointError:
         if len(words) == 1:
             raise ArrayError(f"ERR {words[0][:50].decode('latin-1')!r} is not a value of type {dtype.name}") from None
     half = len(words) // 2  # bisect to report the first invalid value

@@ -17,7 +17,7 @@ A result may hold entities that the query has deleted; a reply shows those as th
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,7 +26,6 @@ from workers.engines.graph.model import Constraint, Direction, Edge, Entity, Ent
 from workers.engines.graph.ordering import KeyRange
 
 Ids = NDArray[np.int64]
-Derived = TypeVar("Derived")
 
 
 class Graph(Protocol):
@@ -75,7 +74,7 @@ class Graph(Protocol):
 
     def properties(self, entities: Sequence[Entity]) -> list[dict[str, Value]]: ...
 
-    def cached_for_part(self, part: int, name: Hashable, build: Callable[[], tuple[Derived, int]]) -> Derived:
+    def cached_for_part[Derived](self, part: int, name: Hashable, build: Callable[[], tuple[Derived, int]]) -> Derived:
         """Caches what `build` computes from the labels and properties of one part's nodes, until one of them changes.
 
         `build` returns the value and its size in bytes. Scans keep their columns here.

@@ -107,7 +107,7 @@ def load(graph: StoredGraph, request: Load, check_deadline: Callable[[], None]) 
             _load_nodes(graph, _TableReader(data), check_deadline)
         for data in request.edge_tables:
             _load_edges(graph, _TableReader(data))
-    except (IndexError, ValueError, struct.error):
+    except IndexError, ValueError, struct.error:
         raise GraphError(MALFORMED) from None
     nodes, edges = graph.statistics.nodes_created, graph.statistics.relationships_created
     if (nodes, edges) != (request.nodes, request.edges):

@@ -7,7 +7,7 @@ these types extend a built-in one for speed, so code tells values apart with `ty
 from __future__ import annotations
 
 import enum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -46,12 +46,12 @@ class Vector(bytes):
     __slots__ = ()
 
 
-Entity: TypeAlias = Node | Edge
+type Entity = Node | Edge
 
 # None, bool, int (64 bits), float, str, list, dict with str keys, Node, Edge, Path, Vector or temporal.Temporal. A
 # property is a bool, int, float, str, Vector, Temporal, or a list of these or of such lists. Values are shared, so
 # nobody changes one in place.
-Value: TypeAlias = Any
+type Value = Any
 
 
 class EntityKind(enum.Enum):

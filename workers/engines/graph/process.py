@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -62,7 +62,6 @@ INDEX_AGAIN_S = 60.0
 GATHERED_SHARE = 4  # The edges that PageRank gathers may use the caches' memory limit divided by this.
 READ_ATTEMPTS = 3  # A query starts again if the journal no longer reaches its version.
 
-T = TypeVar("T")
 Waiting = tuple[Job, "asyncio.Future[bytes]"]
 _decode = msgspec.msgpack.Decoder(wire.ToProcess).decode
 
@@ -145,13 +144,13 @@ class Process:
                 self._caches = CacheManager(min(request.cache_bytes_max, self._begin.share_bytes), threading.Lock())
                 return None
 
-    async def _run_in_pool(self, pool: ThreadPoolExecutor, function: Callable[[], T]) -> T:
+    async def _run_in_pool[T](self, pool: ThreadPoolExecutor, function: Callable[[], T]) -> T:
         try:
             return await self._loop.run_in_executor(pool, function)
         except GraphError as error:
             raise Refused(str(error)) from None
 
-    def _run_for_reply(
+    def _run_for_reply[T](
         self, pool: ThreadPoolExecutor, function: Callable[..., T], *arguments: Any
     ) -> Awaitable[T | bytes]:
         """Runs the function in the pool. Gives its result, or an error reply if it raises."""

@@ -118,7 +118,7 @@ class _CompactEncoder(_ResultEncoder):
             labels = array([b":%d\r\n" % label for label in self._records[value][0]])
             return b":8\r\n*3\r\n:%d\r\n%b%b" % (value, labels, self._encode_properties(value))
         if kind is Edge:
-            return b":7\r\n*5\r\n:%d\r\n:%d\r\n:%d\r\n:%d\r\n%b" % (*value, self._encode_properties(value))
+            return b":7\r\n*5\r\n:%d\r\n:%d\r\n:%d\r\n:%d\r\n" % value + self._encode_properties(value)
         if kind is Path:
             return b":9\r\n*2\r\n" + self.encode_value(list(value.nodes)) + self.encode_value(list(value.edges))
         if kind is dict:

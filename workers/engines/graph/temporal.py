@@ -27,7 +27,7 @@ def add_duration(moment: datetime.datetime, months: int, seconds: int) -> dateti
     try:
         day = min(moment.day, calendar.monthrange(year, month + 1)[1])
         return moment.replace(year=year, month=month + 1, day=day) + seconds * _SECOND
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise GraphError(OUT_OF_RANGE) from None
 
 

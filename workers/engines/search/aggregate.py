@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
@@ -47,7 +47,6 @@ FINGERPRINT = INTERNAL + "fingerprint"
 JSON_NUMBER_CHARS_MAX = 24
 Row = dict[str, Value]
 Computed = Mapping[bytes, Row]  # computed values, such as distances, by document key
-T = TypeVar("T")
 
 
 class PartialResult(NamedTuple):
@@ -73,7 +72,7 @@ class AggregationContext(QueryContext, Protocol):
     async def gather_partials(self, schema: Schema, question: Aggregate) -> list[PartialResult]:
         """Returns the partial results of all index processes."""
 
-    async def offload(self, rows: int, work: Callable[[Check], T]) -> T:
+    async def offload[T](self, rows: int, work: Callable[[Check], T]) -> T:
         """Runs `work`, in a thread if `rows` is large, so that other queries are not delayed."""
 
 

@@ -104,7 +104,7 @@ def apply_numeric(function: Callable[..., float], *arguments: float | None) -> f
         return None
     try:
         found = float(function(*arguments))
-    except (ValueError, OverflowError, ZeroDivisionError, OSError):
+    except ValueError, OverflowError, ZeroDivisionError, OSError:
         return None
     return None if math.isnan(found) else found
 

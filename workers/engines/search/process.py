@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -73,7 +73,6 @@ TEND_REST_S = 0.01  # pause between those slices while rows arrive, since indexi
 THREADS = 4  # the size of the thread pool for aggregations
 THREAD_ROWS_MIN = 500  # smaller aggregations run on the event loop
 SWITCH_S = 0.0002  # Python's thread switch interval, which bounds the event loop's wait after each call into C
-T = TypeVar("T")
 PART_MS = 60_000  # time limit for another process's request; its sender gives up much earlier
 
 
@@ -171,7 +170,7 @@ class Process:
                     )
                 return found
 
-    async def offload(self, rows: int, work: Callable[[Check], T], until_ms: int) -> T:
+    async def offload[T](self, rows: int, work: Callable[[Check], T], until_ms: int) -> T:
         """Runs `work`, in a thread if there are many rows, so that other queries continue. It must not use an index."""
 
         def check() -> None:
@@ -387,7 +386,7 @@ class DistributedQuery:
         parts, own = await asyncio.gather(self._query_remote(question, answer, others), query_local_async())
         return own + parts
 
-    async def offload(self, rows: int, work: Callable[[Check], T]) -> T:
+    async def offload[T](self, rows: int, work: Callable[[Check], T]) -> T:
         return await self._process.offload(rows, work, self.until_ms)
 
     async def gather_partials(self, schema: Schema, question: Aggregate) -> list[aggregate.PartialResult]:

@@ -15,14 +15,14 @@ import msgspec
 
 from nodedb_node.native.feed import ChangeFeed
 from workers.sidecar.link import Link, Refused
-from workers.sidecar.manager import AGAIN_S, MOVED_S, D, OwningWorker, Sidecar, SidecarSpec
+from workers.sidecar.manager import AGAIN_S, MOVED_S, IndexOrTable, OwningWorker, Sidecar, SidecarSpec
 from workers.sidecar.sharing import Sharing
 from workers.sidecar.spawn import SpawnedProcess
 
 SUCCESSOR_S = 30.0  # the longest wait for a reply of the process that is to replace a shared one
 
 
-class SharedSidecar(Sidecar[D]):
+class SharedSidecar[D: IndexOrTable](Sidecar[D]):
     """A sidecar that may begin as the host or a guest of a shared process."""
 
     def __init__(
@@ -105,7 +105,7 @@ class SharedSidecar(Sidecar[D]):
                 await asyncio.sleep(MOVED_S)
                 await asyncio.wait_for(link.ping(), SUCCESSOR_S)
             await asyncio.wait_for(link.ping(), SUCCESSOR_S)
-        except (Refused, TimeoutError):
+        except Refused, TimeoutError:
             link.close()
         if link is not self._successor:
             return

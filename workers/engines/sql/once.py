@@ -5,14 +5,10 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar, cast
-
-P = ParamSpec("P")
-A = TypeVar("A")
-T = TypeVar("T")
+from typing import cast
 
 
-def compute_once(function: Callable[P, T]) -> Callable[P, T]:
+def compute_once[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Like functools.cache, under which each thread that arrives before the first result would compute it again."""
     cached, lock = cast(Callable[P, T], functools.cache(function)), threading.Lock()
 
@@ -24,7 +20,7 @@ def compute_once(function: Callable[P, T]) -> Callable[P, T]:
     return locked
 
 
-def cached_on_argument(function: Callable[[A], T]) -> Callable[[A], T]:
+def cached_on_argument[A, T](function: Callable[[A], T]) -> Callable[[A], T]:
     """Keeps the result in the argument, which must never change, so that both live equally long."""
     name = f"{function.__module__}.{function.__qualname__}"
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar, cast
+from typing import cast
 
 from nodedb_node import log
 from workers.engines.sql.errors import SqlError
@@ -21,7 +21,6 @@ CUT_OFF = "the node cannot reach a majority of its cluster: connect to another"
 # Shares of [supervise] drain_ms. What remains of CLIENTS_SHARE (workers/runtime/shutdown.py) is for releasing locks.
 TRANSACTIONS_SHARE = 3 / 8
 COMMITS_SHARE = 9 / 16
-T = TypeVar("T")
 
 
 class PortGate:
@@ -56,7 +55,7 @@ class PortGate:
         self._has_new_sessions = True
         self._link_with_sessions = self._sidecar.require_link()
 
-    async def ask_sessions(self, request: ListSessions | SignalSession, reply_type: type[T]) -> T | None:
+    async def ask_sessions[T](self, request: ListSessions | SignalSession, reply_type: type[T]) -> T | None:
         """Returns None if no running process has had a login. Raises Refused."""
         if self._link_with_sessions is None or self._link_with_sessions.is_closed:
             return None

@@ -14,7 +14,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from nodedb_node.async_client import AsyncConnection
 from nodedb_node.clocks.system import wall_ms
@@ -88,7 +88,6 @@ if TYPE_CHECKING:
 SPARE_BYTES = 1 << 30
 FEW_ROWS, FEW_BYTES = 16, 1 << 16  # a smaller reply is encoded on the event loop instead of in a thread
 CHANGE_REPLY: Any = list[str] | int
-T = TypeVar("T")
 
 
 def _exit_on_memory_error(work: Callable[..., Any], *messages: Any) -> Any:
@@ -233,7 +232,7 @@ class Process:
         if why := await self._call_worker(asked, CHANGE_REPLY):
             raise TableClaimedError(why) if isinstance(why, int) else SqlError(*why)
 
-    async def _call_worker(self, question: Any, answer: type[T]) -> T:
+    async def _call_worker[T](self, question: Any, answer: type[T]) -> T:
         """Sends a request to the worker, and returns the reply. Raises SqlError."""
         try:
             return cast(T, await self.link.call(question, answer))

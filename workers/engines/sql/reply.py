@@ -63,7 +63,7 @@ def column_values(column: pa.ChunkedArray) -> list[Any]:
         return [*map(_with_text_leaves, python_values(column))]
     try:
         return list(column.to_pylist())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return list(with_infinities(column.combine_chunks(), lambda finite: finite.cast(pa.string())).to_pylist())
 
 

@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class ReversibleChanges:
@@ -16,25 +12,25 @@ class ReversibleChanges:
     def __init__(self) -> None:
         self._reversals: list[Callable[[], object]] = []
 
-    def update(self, target: dict[K, V], changes: Mapping[K, V]) -> None:
+    def update[K, V](self, target: dict[K, V], changes: Mapping[K, V]) -> None:
         if changes:
             replaced = {key: target[key] for key in changes if key in target}
             self.on_undo(partial(_restore, target, [key for key in changes if key not in target], replaced))
             target.update(changes)
 
-    def update_nested(self, target: dict[K, dict[str, V]], key: K, changes: Mapping[str, V]) -> None:
+    def update_nested[K, V](self, target: dict[K, dict[str, V]], key: K, changes: Mapping[str, V]) -> None:
         if key in target:
             self.update(target[key], changes)
         else:
             target[key] = dict(changes)
             self.on_undo(partial(target.pop, key))
 
-    def add(self, target: set[K], members: Iterable[K]) -> None:
+    def add[K](self, target: set[K], members: Iterable[K]) -> None:
         if added := set(members) - target:
             self.on_undo(partial(target.difference_update, added))
             target |= added
 
-    def remove(self, target: set[K], members: Iterable[K]) -> None:
+    def remove[K](self, target: set[K], members: Iterable[K]) -> None:
         if target and (removed := target.intersection(members)):
             self.on_undo(partial(target.update, removed))
             target -= removed
@@ -47,7 +43,7 @@ class ReversibleChanges:
             self._reversals.pop()()
 
 
-def _restore(target: dict[K, V], added: list[K], replaced: dict[K, V]) -> None:
+def _restore[K, V](target: dict[K, V], added: list[K], replaced: dict[K, V]) -> None:
     for key in added:
         del target[key]
     target.update(replaced)

@@ -9,13 +9,11 @@ from __future__ import annotations
 import mmap
 import os
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
 
 from nodedb_node.host import syscalls
 
 COUNTER_BYTES = 8
 ANSWERS_MAX = 256
-Answer = TypeVar("Answer")
 
 
 class ChangeCounter:
@@ -30,7 +28,7 @@ class ChangeCounter:
         os.pwrite(self.fd, self._count.to_bytes(COUNTER_BYTES), 0)
 
 
-class RightsCache(Generic[Answer]):
+class RightsCache[Answer]:
     """Caches the worker's replies about permissions until the shared counter changes."""
 
     def __init__(self, fd: int) -> None:

@@ -12,7 +12,7 @@ import re
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence, Set
 from functools import partial
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from nodedb_node.native.key_journal import split_entries
 from nodedb_node.partition import VSHARDS, worker_of_vshard
@@ -33,7 +33,6 @@ EXACT = 1 << 53  # cursor flag: reply RESTART if the leader has changed since th
 RESTART = "RESTART"
 ATTEMPTS = 5
 LEADERS_CHANGE = "TRYAGAIN leaders changed while the keys were listed: ask again"
-T = TypeVar("T")
 OnStep = Callable[[], Awaitable[None]] | None
 
 
@@ -106,7 +105,7 @@ def shows_one_moment(ctx: HandlerContext) -> bool:
     return ctx.shared_port and ctx.snapshots.are_available
 
 
-async def read_between_transactions(ctx: HandlerContext, query: Callable[[], Awaitable[T]]) -> T:
+async def read_between_transactions[T](ctx: HandlerContext, query: Callable[[], Awaitable[T]]) -> T:
     """Runs a query of several groups, perhaps more than once, so that it sees no distributed transaction in part."""
     if not ctx.shared_port:
         return await query()
@@ -188,7 +187,7 @@ class EncodedKeys(NamedTuple):
     number: int
     encoded: bytes
 
-    def first(self, limit: int) -> "EncodedKeys":
+    def first(self, limit: int) -> EncodedKeys:
         """Returns at most the first `limit` keys."""
         if self.number <= limit:
             return self
@@ -198,7 +197,7 @@ class EncodedKeys(NamedTuple):
             at = line_end + 2 + int(self.encoded[at + 1 : line_end]) + 2
         return EncodedKeys(limit, self.encoded[:at])
 
-    def without(self, names: Set[bytes]) -> "EncodedKeys":
+    def without(self, names: Set[bytes]) -> EncodedKeys:
         lines = self.encoded.split(b"\r\n")
         if len(lines) == 2 * self.number + 1:
             own = lines[1::2]

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import groupby, islice
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -38,8 +38,6 @@ TOP_RATIO = 16  # on a busy worker; a quiet one times every command
 TOP_GRACE_MS = 30_000  # a profile that nobody has read by then is dropped
 SHOWN_KEY_BYTES = 200
 
-K = TypeVar("K")
-
 
 def _integer_between(word: bytes | None, least: int, most: int, error: str) -> int:
     if word is None:
@@ -49,7 +47,7 @@ def _integer_between(word: bytes | None, least: int, most: int, error: str) -> i
     return number
 
 
-def _ranked(costs: Iterable[tuple[K, Cost]], by: str, count: int) -> list[tuple[K, Cost]]:
+def _ranked[K](costs: Iterable[tuple[K, Cost]], by: str, count: int) -> list[tuple[K, Cost]]:
     return sorted(add_costs({}, costs).items(), key=lambda item: -getattr(item[1], by))[:count]
 
 

@@ -10,7 +10,7 @@ import heapq
 import itertools
 from collections.abc import AsyncIterator, Iterable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from nodedb_node.native.series import reduce_samples
 from workers import resp
@@ -27,8 +27,6 @@ ASKED_FIRST = 8  # groups in the first round: all of a small node, so that no wr
 SMALL_BYTES = 4096  # replies up to this size are processed without yielding to the event loop
 BATCH = 1000  # series that Python handles between two turns
 THREAD_BYTES = 1 << 20  # a group with more sample bytes than this is reduced in a thread
-
-T = TypeVar("T")
 
 
 class MatchedSeries(NamedTuple):
@@ -98,7 +96,7 @@ async def _query_leaders(ctx: HandlerContext, argv: list[bytes]) -> AsyncIterato
                 await asyncio.sleep(0)
 
 
-async def _yielding_batches(items: Iterable[T]) -> AsyncIterator[list[T]]:
+async def _yielding_batches[T](items: Iterable[T]) -> AsyncIterator[list[T]]:
     """Yields the items in batches, and lets other clients run between them."""
     rest = iter(items)
     while some := list(itertools.islice(rest, BATCH)):

@@ -41,7 +41,8 @@ class NodeNumbers:
     def of(self, ids: NDArray[Any]) -> Ids:
         """Returns the number of each node, or OUTSIDE if it is not in the subgraph."""
         if self._table is not None:
-            return np.take(self._table, ids)
+            numbers: Ids = np.take(self._table, ids)
+            return numbers
         positions = np.searchsorted(self.ids, ids).clip(max=len(self.ids) - 1)
         return np.where(self.ids[positions] == ids, positions, OUTSIDE)
 

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Hashable, Sequence
-from typing import TypeVar
 
 from workers.engines.graph.access import QueryEnvironment
 
-Answer = TypeVar("Answer")
 Share = tuple[int, ...]  # The parts that one process works on.
 
 
@@ -22,7 +20,7 @@ class SuperstepCoordinator:
     def _assign_partitions(self, parts: Sequence[int]) -> list[tuple[Hashable, Share]]:
         return [(process, tuple(sorted(share))) for process, share in self._host.assign_parts(parts).items() if share]
 
-    def run_superstep(
+    def run_superstep[Answer](
         self, request: Callable[[Share], bytes], decode: Callable[[bytes], Answer], local: Callable[[Share], Answer]
     ) -> list[Answer]:
         """Runs one superstep, and returns each share's result. The shares of processes that fail are reassigned."""

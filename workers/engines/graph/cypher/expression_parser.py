@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import abc
 from collections.abc import Callable
-from typing import TypeVar
 
 from workers.engines.graph.cypher import syntax
 from workers.engines.graph.cypher.lexer import Cursor, TokenKind, number_value, string_value, unquote_name
@@ -13,7 +12,6 @@ from workers.engines.graph.model import Direction, GraphError, Value
 
 DEPTH_MAX = 100  # The maximum nesting of expressions and subqueries. Every later stage recurses over the tree.
 
-Item = TypeVar("Item")
 
 # Operator precedence, lowest first.
 _OR, _XOR, _AND, _NOT, _COMPARISON, _PREDICATE, _SUM, _PRODUCT, _POWER, _SIGN = range(10)
@@ -44,19 +42,19 @@ class ExpressionParser(Cursor, abc.ABC):
     def parse_union(self) -> syntax.Union:
         """Parses the clauses of a query or subquery."""
 
-    def parse_comma_list(self, item: Callable[[], Item]) -> tuple[Item, ...]:
+    def parse_comma_list[Item](self, item: Callable[[], Item]) -> tuple[Item, ...]:
         items = [item()]
         while self.accept(","):
             items.append(item())
         return tuple(items)
 
-    def parse_bracketed_list(self, opener: str, item: Callable[[], Item], closer: str) -> tuple[Item, ...]:
+    def parse_bracketed_list[Item](self, opener: str, item: Callable[[], Item], closer: str) -> tuple[Item, ...]:
         self.expect(opener)
         items = () if self.at_token(closer) else self.parse_comma_list(item)
         self.expect(closer)
         return items
 
-    def parse_nested(self, parse: Callable[[], Item]) -> Item:
+    def parse_nested[Item](self, parse: Callable[[], Item]) -> Item:
         self._depth += 1
         if self._depth > DEPTH_MAX:
             raise GraphError(f"The query is nested more than {DEPTH_MAX} levels deep")

@@ -73,7 +73,7 @@ def string_value(text: str) -> str:
     try:
         # The round trip joins escaped surrogate pairs, and refuses a single surrogate.
         return _ESCAPE.sub(_unescape, text[1:-1]).encode("utf-16", "surrogatepass").decode("utf-16")
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise GraphError("Invalid Unicode escape in a string") from None
 
 

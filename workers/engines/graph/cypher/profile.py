@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sized
-from typing import TypeVar
-
-T = TypeVar("T")
-Rows = TypeVar("Rows", bound=Sized)
 
 
 class Profile:
@@ -25,14 +21,14 @@ class Profile:
         self._running, self._since = operator, now
         return former
 
-    def _run_timed(self, operator: object, work: Callable[[], T]) -> T:
+    def _run_timed[T](self, operator: object, work: Callable[[], T]) -> T:
         caller = self._switch_timer(id(operator))
         try:
             return work()
         finally:
             self._switch_timer(caller)
 
-    def measure_operator(self, operator: object, start: Callable[[], Iterable[Rows]]) -> Iterator[Rows]:
+    def measure_operator[Rows: Sized](self, operator: object, start: Callable[[], Iterable[Rows]]) -> Iterator[Rows]:
         """Runs an operator, and measures its rows and time. It starts at once, because writing operators are not
         lazy."""
         batches = iter(self._run_timed(operator, start))

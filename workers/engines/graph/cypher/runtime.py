@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
-from typing import TypeAlias, TypeVar
 
 from workers.engines.graph.access import Graph, QueryEnvironment
 from workers.engines.graph.cypher.profile import Profile
@@ -21,10 +20,9 @@ BATCH_ROWS = 4096
 FIRST_BATCH_ROWS = 256  # Batches start small, so that a LIMIT ends the query before it has read much.
 ITEMS_PER_ROW = 16  # This many items of lists or paths count as one held row.
 
-Row: TypeAlias = dict[str, Value]
-Batch: TypeAlias = list[Row]
-Batches: TypeAlias = Iterable[Batch]
-Item = TypeVar("Item")
+type Row = dict[str, Value]
+type Batch = list[Row]
+type Batches = Iterable[Batch]
 
 
 @dataclass(slots=True)
@@ -57,8 +55,8 @@ class Context:
 
 
 # An expression: it returns a value for each row. The caller does not change the list.
-Evaluator: TypeAlias = Callable[[Context, Batch], list[Value]]
-Step: TypeAlias = Callable[[Context, Batches], Batches]
+type Evaluator = Callable[[Context, Batch], list[Value]]
+type Step = Callable[[Context, Batches], Batches]
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +77,7 @@ def run_plan(plan: Sequence[Operator], context: Context, batches: Batches) -> Ba
     return batches
 
 
-def batched(context: Context, items: Iterable[Item]) -> Iterator[list[Item]]:
+def batched[Item](context: Context, items: Iterable[Item]) -> Iterator[list[Item]]:
     """Cuts items into batches, and checks the deadline before each."""
     source, size = iter(items), FIRST_BATCH_ROWS
     while batch := list(islice(source, size)):

@@ -6,15 +6,13 @@ Several queries share one overlay and one commit. A query that fails is taken ba
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage.cache import ABSENT
 from workers.engines.graph.storage.layout import Cell
 from workers.engines.graph.storage.values import estimate_memory
 from workers.engines.graph.storage.view import GraphSnapshot
-
-T = TypeVar("T")
 
 
 def _refuse_write() -> None:
@@ -49,7 +47,7 @@ class UncommittedChanges:
         rest = iter(self.view.get_many(others, keep) if others else ())
         return [own[cell] if cell in own else next(rest) for cell in cells]
 
-    def cached_for_part(self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
+    def cached_for_part[T](self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
         return build()[0] if part in self.node_parts else self.view.cached_for_part(part, name, build)
 
     def assume_absent(self, cell: Cell) -> None:

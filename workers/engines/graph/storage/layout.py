@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import struct
 from functools import cache
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -19,7 +19,7 @@ from nodedb_node.routing.table import vshard_of_slot
 from workers.engines.graph.model import PART_BITS
 from workers.sidecar.wire import HIDDEN
 
-Cell: TypeAlias = bytes
+type Cell = bytes
 
 SPREAD = 256  # A graph has at most this many vShards, because a commit locks all that it touches.
 STAMP = b"v"  # The field that holds the version which last changed a part.
@@ -225,4 +225,4 @@ def entity_of_document_key(key: bytes) -> tuple[int, int]:
     return int(owner), int(edge)
 
 
-Command: TypeAlias = tuple[Any, ...]  # Each argument is bytes or an int.
+type Command = tuple[Any, ...]  # Each argument is bytes or an int.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from functools import partial
-from typing import TypeVar
 
 import numpy as np
 from msgspec.structs import replace
@@ -34,7 +33,6 @@ from workers.engines.graph.storage.values import FILLED, LONG, Counters, Record
 SLICE_BYTES = 1 << 18  # The deadline is checked after each such slice of a long list.
 LONG_LIST_BYTES = 2048  # numpy filters a longer list faster than Python does.
 
-T = TypeVar("T")
 _NO_SCHEMA = Schema()
 _new = tuple.__new__  # Makes an Edge in half the time that its constructor takes.
 
@@ -156,7 +154,7 @@ class GraphReader:
         cells = [edge_cell(EDGE, one[2], one[0]) if type(one) is Edge else cell_of(NODE, one) for one in entities]
         return self._changes.get_many(cells)
 
-    def cached_for_part(self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
+    def cached_for_part[T](self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
         return self._changes.cached_for_part(part, name, build)
 
     def _scan_entities(self, entity: EntityKind, label: str | None) -> Iterator[Sequence[Entity]]:

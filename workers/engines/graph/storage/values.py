@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Hashable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -31,7 +31,7 @@ LONG = Placeholder.LONG
 _LONG_EXT = msgspec.msgpack.Ext(_LONG, b"")
 
 # A node's label numbers, or an edge's target; and the properties by key number.
-Record: TypeAlias = tuple[Any, dict[int, Value]]
+type Record = tuple[Any, dict[int, Value]]
 
 
 class Unfilled(NamedTuple):

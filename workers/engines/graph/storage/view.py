@@ -8,7 +8,7 @@ longer reaches back to its version.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage import journal, layout, values
@@ -19,8 +19,6 @@ from workers.engines.graph.storage.store import Store, StoreError, read_anchor
 CELLS_AT_ONCE = 4096  # The number of cells read in one round trip. The request must fit into a socket's buffer.
 FORMER_PARTS_MAX = 64  # A reader keeps the decoded former values of so many parts.
 LOST = "ERR some of the graph's rows were flushed, but not its name: delete the graph, or restore a backup"
-
-T = TypeVar("T")
 
 
 class DeletedError(GraphError):
@@ -99,7 +97,7 @@ class GraphSnapshot:
                 check_deadline()
                 yield cells
 
-    def cached_for_part(self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
+    def cached_for_part[T](self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
         cell = layout.derived_values_key(part)
         (held,) = self._read_cached(self.cache.young, [cell])
         is_young = held is not ABSENT
@@ -170,7 +168,7 @@ class GraphSnapshot:
             raise DeletedError
         return anchor
 
-    def search_committed(self, search: Callable[[], T], check_deadline: Callable[[], None]) -> T:
+    def search_committed[T](self, search: Callable[[], T], check_deadline: Callable[[], None]) -> T:
         """Repeats a search until no large write was storing its documents meanwhile, since that write may yet fail."""
         settled = self.version
         while True:

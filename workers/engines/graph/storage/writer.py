@@ -69,7 +69,7 @@ class Writer:
                 return self._attempt(name, list(first))
             except WithdrawnError as error:
                 withdrawn.update(error.receipts)
-            except (ConflictError, DeletedError):
+            except ConflictError, DeletedError:
                 self.conflicts += 1
                 conflicts_left -= 1
                 if conflicts_left <= 0 and jobs[0].may_move:

@@ -10,7 +10,6 @@ import random
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
@@ -25,7 +24,6 @@ from workers.engines.sql.txn.undo_log import Aborted, UndoLog
 from workers.engines.sql.values.ordered_keys import OrderedIndex, row_key_of_member
 
 Work = Callable[[CachingRowReader, list[str]], Awaitable[None]]  # fills the reader's step; it must be safe to repeat
-T = TypeVar("T")
 
 KEYS_MAX = 1_000  # keys per batch
 SCAN_KEYS = b"8192"
@@ -39,7 +37,7 @@ def is_transient_error(error: SqlError) -> bool:
     return error.code in (*TRANSIENT, UNKNOWN[0]) and not isinstance(error, TableRedefined | Aborted)
 
 
-async def retry_transient(attempt: Callable[[], Awaitable[T]]) -> T:
+async def retry_transient[T](attempt: Callable[[], Awaitable[T]]) -> T:
     """Retries the attempt during leader changes and conflicts. Raises SqlError."""
     until = asyncio.get_running_loop().time() + PATIENCE_S
     while True:

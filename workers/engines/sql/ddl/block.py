@@ -13,7 +13,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from msgspec import structs
 
@@ -30,7 +30,6 @@ from workers.engines.sql.txn.undo_log import SET, UndoLog
 from workers.engines.sql.wire import CatalogChange, Changes, ClaimTables, Declare, EndClaims, Redefine, RestoreTables
 
 SINGLE_CHANGE = PUBLICATION + 1  # the step for the lock of a block within a publication
-T = TypeVar("T")
 
 
 class SharedCatalog(Protocol):
@@ -72,7 +71,7 @@ class DdlTransactionBlock:
         """The id of the open DDL transaction, or 0."""
         return self.log.block
 
-    async def _run_with_key_client(self, work: Callable[[KeyClient], Awaitable[T]]) -> T:
+    async def _run_with_key_client[T](self, work: Callable[[KeyClient], Awaitable[T]]) -> T:
         keys = KeyClient(self._catalog.connections)
         try:
             return await retry_transient(partial(work, keys))

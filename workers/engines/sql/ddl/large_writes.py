@@ -11,7 +11,6 @@ import pickle
 import zlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 import pyarrow as pa
 
@@ -29,7 +28,6 @@ from workers.engines.sql.write import constraints
 from workers.engines.sql.write.owned_writes import OwnedTableWriter, PendingRows
 from workers.engines.sql.write.referential_actions import run_actions
 
-T = TypeVar("T")
 References = list[ForeignKeyChange]
 
 
@@ -100,7 +98,7 @@ class LargeWrite:
         for references in map(_unpack, unchecked):
             await self._store(partial(check, references), range(len(references)))
 
-    async def _store(self, work: Callable[[CachingRowReader, range], Awaitable[T]], part: range) -> list[T]:
+    async def _store[T](self, work: Callable[[CachingRowReader, range], Awaitable[T]], part: range) -> list[T]:
         """Commits the step that `work` fills, in halves if it is too large. Returns the results of `work`."""
         try:
             return [await retry_transient(partial(self._attempt, work, part))]
@@ -110,7 +108,7 @@ class LargeWrite:
         middle = len(part) // 2
         return await self._store(work, part[:middle]) + await self._store(work, part[middle:])
 
-    async def _attempt(self, work: Callable[[CachingRowReader, range], Awaitable[T]], part: range) -> T:
+    async def _attempt[T](self, work: Callable[[CachingRowReader, range], Awaitable[T]], part: range) -> T:
         self._check_cancelled()
         transaction, step = self._transaction, StatementStep(self._writer.table)
         try:

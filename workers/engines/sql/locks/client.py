@@ -187,7 +187,7 @@ class LockClient:
         try:
             with Deadline(self._calls, left_s if 0 < left_s < self._call_s else self._call_s):
                 reply = await self._send(call)
-        except (Refused, TimeoutError):
+        except Refused, TimeoutError:
             self._call_s = min(max(self._call_s, 2 * (now() - begun_s)), TRUSTED_S)
             self._check_lease(now())
             return False

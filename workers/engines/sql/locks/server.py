@@ -93,7 +93,7 @@ class LockServer:
     async def _has_reclaimed(self, reclaim: Reclaim) -> bool:
         try:
             await asyncio.wait_for(reclaim(), self._reclaim_s)
-        except (ReplyError, TimeoutError):
+        except ReplyError, TimeoutError:
             return False
         return True
 

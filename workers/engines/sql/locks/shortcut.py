@@ -60,13 +60,12 @@ class LockRoute:
 
     async def call(self, call: LockCall) -> LockReply | None:
         """Raises Refused."""
-        reply: LockReply | None
         if (shortcut := self._shortcut) is not None:
             with suppress(Refused):
-                reply = await shortcut.call(call, LOCK_REPLY)
-                if isinstance(reply, LockReply):
-                    return reply
-        reply = await self._own_worker.call(call, LOCK_REPLY)
+                direct_reply = await shortcut.call(call, LOCK_REPLY)
+                if isinstance(direct_reply, LockReply):
+                    return direct_reply
+        reply: LockReply | None = await self._own_worker.call(call, LOCK_REPLY)
         if reply and self.inbox and (self._connecting is None or self._is_broken):
             self._shortcut = None
             self._connecting = asyncio.create_task(self._connect(self.inbox))

@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from workers.engines.sql.parse.scanner import quote_literal
-
-T = TypeVar("T")
 
 
 class Step(NamedTuple):
@@ -75,7 +73,7 @@ class Placeholder:
         self._recorder.steps.append(Step(self.number, function, True))
         return Placeholder(self._recorder, len(values) - 1)
 
-    def inspect(self, function: Callable[[str], T]) -> T:
+    def inspect[T](self, function: Callable[[str], T]) -> T:
         answer = function(self._recorder.values[self.number])
         self._recorder.steps.append(Step(self.number, function, False, answer))
         return answer

@@ -15,7 +15,7 @@ import functools
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import postgast
@@ -29,7 +29,6 @@ from workers.engines.sql.schema.namespaces import missing_schema_error
 from workers.engines.sql.schema.table import NAME_BYTES_MAX
 
 Tree = dict[str, Any]
-T = TypeVar("T")
 
 SEVERAL = "42601", "only one statement can be sent at a time"
 TOO_DEEP = "54001", "the statement is nested too deeply"
@@ -288,7 +287,7 @@ def _parse_with_stack(data: bytes) -> tuple[list[Tree], SqlError | None, int]:
     return run_with_stack(_call_parser, data)
 
 
-def run_with_stack(parser: Callable[[bytes], T], data: bytes) -> T:
+def run_with_stack[T](parser: Callable[[bytes], T], data: bytes) -> T:
     """Raises SqlError."""
     with ThreadPoolExecutor(1) as thread, STACK_LOCK:
         usual = threading.stack_size(

@@ -9,7 +9,7 @@ import bisect
 import functools
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from workers.engines.sql.errors import SqlError
 
@@ -35,7 +35,6 @@ RESCANNED_BYTES_MAX = 1 << 24
 OPENING, CLOSING = ("(", "[", "{"), (")", "]", "}")
 KINDS = {"IDENT": "word", "UIDENT": "quoted", "PARAM": "parameter", "ICONST": "number", "FCONST": "number"}
 KINDS |= dict.fromkeys(("SCONST", "USCONST", "BCONST", "XCONST"), "string") | {"SQL_COMMENT": "", "C_COMMENT": ""}
-T = TypeVar("T")
 
 
 class Token(NamedTuple):
@@ -137,7 +136,7 @@ def scan(text: str) -> Iterator[Token]:
             depth += piece in OPENING
 
 
-class _ResultsByText(dict[str, T]):
+class _ResultsByText[T](dict[str, T]):
     """A hit runs no Python code, which matters because each statement has several."""
 
     def __init__(self, function: Callable[[str], T]) -> None:
@@ -152,7 +151,7 @@ class _ResultsByText(dict[str, T]):
         return found
 
 
-def cached_by_text(function: Callable[[str], T]) -> Callable[[str], T]:
+def cached_by_text[T](function: Callable[[str], T]) -> Callable[[str], T]:
     """Caches a function's results, up to a total length of texts. A result can be a hundred times larger than its
     text."""
     return _ResultsByText(function).__getitem__

@@ -7,7 +7,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
-from typing import Any, TypeVar
+from typing import Any
 
 import duckdb
 import msgspec
@@ -17,7 +17,6 @@ from workers.engines.sql.parse.placeholders import Placeholder
 from workers.engines.sql.parse.postgres import walk_nodes
 
 Node = dict[str, Any]  # a part of duckdb's tree of a statement, as JSON
-T = TypeVar("T")
 CLOSED: dict[str, str | bool | int | float | list[str]] = {
     "threads": 1,  # more threads would compete with the workers
     "enable_external_access": "false",
@@ -88,7 +87,7 @@ def constant_text(node: Node) -> str | None:
     return string_constant_value(without_casts(node))
 
 
-def inspect_constant(node: Node, function: Callable[[str], T]) -> T | None:
+def inspect_constant[T](node: Node, function: Callable[[str], T]) -> T | None:
     """A property of a string constant under any casts, or None for another node."""
     if not is_string_constant(node := without_casts(node)):
         return None

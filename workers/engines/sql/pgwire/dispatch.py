@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Sequence
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 from msgspec import msgpack, structs
@@ -36,7 +36,6 @@ from workers.engines.sql.values.result_types import DEFINITION
 
 AGAIN_S = 0.05  # a cancellation is repeated at this interval, since the query may not have started
 SETTING_NAMES = {"pg_settings", "current_setting"}
-T = TypeVar("T")
 
 
 @cached_by_text
@@ -125,7 +124,7 @@ class Dispatcher:
         rows = await self._call_cluster(signalling, self.session.timeout_ms)
         return structs.replace(result, table=rows, warning="; ".join(filter(None, [result.warning, *query.warnings])))
 
-    async def _call_cluster(self, work: Coroutine[Any, Any, T], timeout_ms: int) -> T:
+    async def _call_cluster[T](self, work: Coroutine[Any, Any, T], timeout_ms: int) -> T:
         """Awaits work that a cancellation ends at once. A timeout of 0 is none."""
         task = asyncio.create_task(work)
         self._cluster_call = task

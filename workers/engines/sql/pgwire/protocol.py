@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -76,8 +76,7 @@ from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
 from workers.engines.sql.values.parameters import read_parameters
 
-T = TypeVar("T")
-Talk = Generator[Request, Any, T]
+type Talk[T] = Generator[Request, Any, T]
 Values = list[str | None] | tuple[()]  # of a statement's parameters
 PORTALS_MAX = 100
 DESCRIPTIONS_MAX = 64

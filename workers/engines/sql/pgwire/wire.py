@@ -144,7 +144,7 @@ def parse_bind(body: bytes) -> tuple[str, str, bytes, list[bytes | None], Sequen
         return portal.decode(), statement.decode(), rest[:forms_end], values, formats
     except UnicodeDecodeError:
         raise SqlError(*NOT_UTF8) from None
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         raise SqlError(*TRUNCATED) from None
 
 

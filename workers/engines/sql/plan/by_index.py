@@ -213,7 +213,7 @@ class OutputList:
     def _build_table(self, schema: pa.Schema, columns: Sequence[Sequence[Any]]) -> pa.Table:
         try:
             return pa.Table.from_arrays([*map(self._build_array, self.items, schema.types, columns)], schema=schema)
-        except (pa.ArrowException, OverflowError):
+        except pa.ArrowException, OverflowError:
             raise UnsupportedByPlan from None
 
     def _build_array(self, item: int | Compute, kind: pa.DataType, texts: Sequence[Any]) -> pa.Array:

@@ -100,7 +100,7 @@ def _compile_condition(text: str, name: str, columns: tuple[Column, ...]) -> Tes
     compiler = Compiler(Table(name, 0, "hash", "", [*columns], version=1), ANY_ZONE, {}, fold_case(name))
     try:
         return _compile_test(parse_expression_tree(text), compiler)
-    except (UnsupportedByPlan, RecursionError):
+    except UnsupportedByPlan, RecursionError:
         message = f"a unique index with WHERE {text[:128]} is not supported"
         raise SqlError(
             "0A000", message, "it can compare columns with constants of their types, and test for NULL"

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property, reduce
 from operator import getitem
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.once import cached_on_argument
@@ -26,7 +26,6 @@ from workers.engines.sql.wire import Dialect, Visible
 # A plan weighs one for each constant, and for each 32 characters. The cache is emptied when it is too heavy.
 WEIGHT_MIN, WEIGHT_MAX, CACHE_WEIGHT_MAX = 100, 20_000, 50_000
 Path = tuple[str | int, ...]
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -95,7 +94,7 @@ class PlanCache:
                 return None
             self._paths[text] = paths
             return [reduce(cast(Any, getitem), path, statement.tree) for path in paths]
-        except (LookupError, RecursionError):
+        except LookupError, RecursionError:
             return None
 
 
@@ -110,12 +109,12 @@ class BoundPlan:
     def _slot_by_constant(self) -> dict[int, int]:
         return {id(leaf["A_Const"]): slot for slot, leaf in enumerate(self._leaves) if "A_Const" in leaf}
 
-    def compiled_query(self, tables: Collection[Table], name: Hashable, build: Callable[[Compiler], T]) -> T:
+    def compiled_query[T](self, tables: Collection[Table], name: Hashable, build: Callable[[Compiler], T]) -> T:
         """Like `compiled_clause`, for a part that depends on several tables."""
         versions = [(one.number, one.version) for one in tables]
         return self.compiled_clause(min(tables, key=lambda one: one.number), (name, *versions), build)
 
-    def compiled_clause(
+    def compiled_clause[T](
         self, table: Table, name: Hashable, build: Callable[[Compiler], T], alias: str = "", is_upsert: bool = False
     ) -> T:
         """A clause, which is compiled when it is first needed. Raises UnsupportedByPlan."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -38,7 +38,6 @@ from workers.engines.sql.values.text_rows import StoredRow
 
 UNSORTED_CLAUSES = PLAIN_QUERY | {"targetList", "fromClause", "whereClause"}
 QUERY_CLAUSES = UNSORTED_CLAUSES | {"sortClause", "limitCount", "limitOffset"}
-T = TypeVar("T")
 
 
 @cached_on_argument
@@ -115,7 +114,7 @@ class PlannedSelect:
         order, shown = ((), slice(None)) if self.grouping else (self._window.order(frame), self._window.rows(frame))
         return self.finder.searches(order if shown.stop is not None else None)[0], order, shown
 
-    def _sorted(self, rows: list[T], texts: list[Any], place: int, direction: Direction) -> list[T]:
+    def _sorted[T](self, rows: list[T], texts: list[Any], place: int, direction: Direction) -> list[T]:
         """`texts` has each row's value in the column at this place."""
         compiler = self._compiler
         if not has_encoded_order(column := compiler.column_at(place), compiler.dialect.postgres):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from workers.engines.sql.parse.dml import DEFAULT, Expression, Insert, Update
 from workers.engines.sql.parse.postgres import Tree
@@ -23,20 +23,18 @@ from workers.engines.sql.plan.statements import INDEXES_OFF, NO_SETBACKS, Setbac
 from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 
-T = TypeVar("T")
-R = TypeVar("R")
 Cell = str | None | Setbacks  # a value of VALUES
 VALUE_NOT_SIMPLE = Setbacks("a value of VALUES is not simple")
 
 
 @dataclass(slots=True)
-class Clause(Generic[T]):
+class Clause[T]:
     """A part of a write."""
 
     compiled: T | None
     setbacks: Setbacks  # for the query that computes it otherwise
 
-    def run(self, compute: Callable[[T], R]) -> R | Setbacks:
+    def run[R](self, compute: Callable[[T], R]) -> R | Setbacks:
         if self.compiled is None:
             return self.setbacks
         try:
@@ -44,7 +42,7 @@ class Clause(Generic[T]):
         except UnsupportedByPlan:
             return self.setbacks
 
-    async def read(self, read: Callable[[T], Awaitable[R]]) -> R | Setbacks:
+    async def read[R](self, read: Callable[[T], Awaitable[R]]) -> R | Setbacks:
         """Like `run`, for a clause that reads rows."""
         if self.compiled is None:
             return self.setbacks
@@ -66,7 +64,7 @@ class WritePlan:
     def __init__(self, table: Table, bound: BoundPlan) -> None:
         self._table, self._bound = table, bound
 
-    def _clause(
+    def _clause[T](
         self, name: Hashable, otherwise: Setbacks, build: Callable[[Compiler], T], alias: str = ""
     ) -> Clause[T]:
         try:
@@ -153,7 +151,7 @@ class WritePlan:
         return {*self._table.column_names} - {*given}
 
 
-async def first_served(plan: StatementPlan, read: Callable[[Search], Awaitable[R]]) -> tuple[Search, R]:
+async def first_served[R](plan: StatementPlan, read: Callable[[Search], Awaitable[R]]) -> tuple[Search, R]:
     """Reads by the best search of a write that can deliver all rows. Raises UnsupportedByPlan."""
     failure = UnsupportedByPlan()
     for search in plan.uses[0].finder.searches(None):

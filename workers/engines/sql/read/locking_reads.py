@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 import pyarrow as pa
 
@@ -41,7 +40,6 @@ Keys = tuple[str | None, ...]  # the keys of one result row, for each source
 
 SPARE_ROWS = 64  # extra rows that SKIP LOCKED reads beyond its LIMIT at first
 PLANNED_SPARE_ROWS = 4  # the same in a plan, which reads again at little cost
-T = TypeVar("T")
 
 
 class RowLocker:
@@ -187,7 +185,7 @@ class RowLocker:
             return ROWS_MAX + 1
         try:
             return min(sum(max(0, int(float(value or 0) + 0.5)) for value in values), ROWS_MAX + 1)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             raise SqlError("22P02", "LIMIT and OFFSET must be integers") from None
 
     async def _run_traceable_query(self, text: str, views: Views) -> pa.Table:
@@ -216,7 +214,7 @@ class RowLocker:
         return rows
 
 
-async def _lock_free_rows(lock: Callable[[list[T]], Awaitable[object]], rows: list[T], wanted: int) -> list[T]:
+async def _lock_free_rows[T](lock: Callable[[list[T]], Awaitable[object]], rows: list[T], wanted: int) -> list[T]:
     """Locks and returns the first free rows. The batches grow while they succeed."""
     taken, at, size = list[T](), 0, wanted
     while some := rows[at : at + min(size, wanted - len(taken))]:

@@ -185,7 +185,7 @@ class Binder:
             try:
                 relation = bind()
                 found = tuple(zip(relation.columns, (parse_type(str(one)) for one in relation.types), strict=True))
-            except (duckdb.ProgrammingError, duckdb.DataError, duckdb.NotSupportedError):
+            except duckdb.ProgrammingError, duckdb.DataError, duckdb.NotSupportedError:
                 return ()  # a real error is reported when the statement runs
             if len(_answers) >= ANSWERS_MAX:
                 _answers.clear()

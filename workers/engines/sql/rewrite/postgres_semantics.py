@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from datetime import datetime
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import duckdb
 import pyarrow as pa
@@ -132,7 +132,6 @@ CLOCK_KEYWORDS = ("current_timestamp", "current_date", "current_time", "localtim
 EQUALITIES = {f"COMPARE_{name}" for name in ("EQUAL", "NOTEQUAL", "IN", "NOT_IN", "DISTINCT_FROM", "NOT_DISTINCT_FROM")}
 CATEGORIES = dict.fromkeys((Family.INTEGER, Family.NUMERIC, Family.FLOAT), "number")
 CATEGORIES |= {Family.TEXT: "text", Family.BOOLEAN: "boolean"}
-T = TypeVar("T")
 OPERATOR_NAMES = {"OPERATOR_COALESCE": "coalesce", "ARRAY_CONSTRUCTOR": "array"}
 FUNCTION_NAMES = {"count_star": "count", "list_value": "array", "trim": "btrim"}
 CONDITIONS = ("where_clause", "having", "condition", "filter", "filter_expr", "when_expr")  # fields of nodes
@@ -639,7 +638,7 @@ def _refuse_outer_aggregates(query: Node, own: Sequence[Relation], outer: Sequen
             raise SqlError("0A000", message, "move the aggregate into that query")
 
 
-def _cast_columns(query: Node, kinds: list[T], cast: Callable[[Node, T], Node]) -> None:
+def _cast_columns[T](query: Node, kinds: list[T], cast: Callable[[Node, T], Node]) -> None:
     """Casts the columns of a bound query for which a type is given."""
     if any(kinds) and len(kinds) == len(query[BOUND]):
         names = [f"c{place}" for place in range(len(kinds))]

@@ -12,7 +12,7 @@ import os
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import duckdb
 
@@ -22,7 +22,6 @@ from workers.engines.sql.errors import CANCELLED, SqlError
 
 AGAIN_S = 0.1
 INTERRUPTS_MAX = 100  # interrupts before the process exits; a count, so that suspended time is excluded
-T = TypeVar("T")
 
 
 def exit_for_restart(why: str) -> NoReturn:
@@ -33,7 +32,7 @@ def exit_for_restart(why: str) -> NoReturn:
         os._exit(ExitCode.TEMPORARY.value)
 
 
-def silence_errors(work: asyncio.Future[T]) -> asyncio.Future[T]:
+def silence_errors[T](work: asyncio.Future[T]) -> asyncio.Future[T]:
     """Keeps asyncio from logging the future's exception if nobody awaits it."""
     work.add_done_callback(lambda done: done.cancelled() or done.exception())
     return work

@@ -11,7 +11,7 @@ import concurrent.futures
 import itertools
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import duckdb
 import pyarrow as pa
@@ -36,7 +36,6 @@ from workers.sidecar.link import Refused
 MOVED_BYTES_MAX = 256 << 20
 STREAM_LIFE_MS = 3_600_000  # the time limit of a query whose client sets the pace
 SCANS_MAX = 1 << 32  # the size of each statement's range of scan numbers
-T = TypeVar("T")
 Take = Callable[[pa.Table], Coroutine[Any, Any, None]]
 
 
@@ -65,11 +64,11 @@ class RowExchange(CancellableTask):
         """The reason for which the statement has failed with this error."""
         return SqlError(*CANCELLED) if self.stopped else self._failed or to_sql_error(error)
 
-    def schedule_coroutine(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
+    def schedule_coroutine[T](self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
         """Schedules a coroutine on the event loop."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
-    def wait_for_result(self, waits: concurrent.futures.Future[T]) -> T:
+    def wait_for_result[T](self, waits: concurrent.futures.Future[T]) -> T:
         """Blocks until a scheduled coroutine has finished or the statement is cancelled."""
         with self.lock:
             if self.stopped:

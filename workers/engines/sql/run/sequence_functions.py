@@ -6,7 +6,7 @@ import asyncio
 import itertools
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 import duckdb
 import pyarrow as pa
@@ -16,7 +16,6 @@ from workers.engines.sql.parse.stored_expressions import relation_name
 
 # Takes a function's name with its arguments, and the number of calls.
 Handler = Callable[[list[str], int], Coroutine[Any, Any, list[str | None]]]
-T = TypeVar("T")
 
 MACROS = """CREATE TYPE regclass AS VARCHAR;
 CREATE MACRO nextval(s) AS sequence_call(['nextval', s::VARCHAR])::BIGINT;
@@ -36,7 +35,7 @@ class SequenceCallBridge:
         self._changed = set[str]()  # the sequences that a call has changed for several rows at once
         self._read = set[str]()  # those that one has read for several rows; lastval reads ""
 
-    def run(self, work: Callable[[], T]) -> T:
+    def run[T](self, work: Callable[[], T]) -> T:
         token = CALLER.set(self)
         try:
             return work()

@@ -99,7 +99,7 @@ def json_value(text: str) -> Any:
         return _DECODER.decode(text)
     except RecursionError:
         raise SqlError("54001", "the JSON value is nested too deeply") from None
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise _invalid_input_error("json", text) from None
 
 

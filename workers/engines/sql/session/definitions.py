@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import pyarrow as pa
 
@@ -29,8 +28,6 @@ from workers.engines.sql.txn.transaction import TOO_LARGE, StatementStep, Transa
 from workers.engines.sql.wire import Changes, Declare
 from workers.engines.sql.write.owned_writes import OwnedTableWriter
 from workers.engines.sql.write.writes import QueryScope
-
-T = TypeVar("T")
 
 
 class Definitions:
@@ -76,7 +73,7 @@ class Definitions:
             statement.tag, lambda changer: table_statements.run_ddl(self, changer, statement), is_concurrent
         )
 
-    async def retry_after_concurrent_ddl(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def retry_after_concurrent_ddl[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Runs the work, and retries it after waiting for any transaction that is changing one of its tables."""
         while True:
             try:

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import pyarrow as pa
 
@@ -68,7 +67,6 @@ AFTER_FROM = ("WHERE", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR")
 THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql")
 REPORT_THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql-report")  # queries with more time must not hold up the others
 STREAM_THREADS = ThreadPoolExecutor(4 * QUERIES_MAX, "sql-stream")  # these wait for their clients
-T = TypeVar("T")
 
 
 class SelectionLimit(Deadline):
@@ -153,7 +151,7 @@ class Queries:
                         return None
                     plan.direct = visible, query
                 result = await query.run(self._keys, state.node.fences, frame)
-        except (UnsupportedByPlan, RowsChanged):
+        except UnsupportedByPlan, RowsChanged:
             return None
         # A block may have claimed the table, and stored uncommitted rows.
         return result if await state.catalog.visible_tables(*asked) == visible else None
@@ -448,7 +446,7 @@ class Queries:
         if state.transaction.is_isolated and not all(read.table.is_kept_in_memory for read in plan.snapshot):
             await state.transaction.verify_reads()
 
-    async def _run_query(self, query: Query, work: Callable[[], T]) -> T:
+    async def _run_query[T](self, query: Query, work: Callable[[], T]) -> T:
         self._state.check_cancelled()
         self._query, caller = query, SequenceCallBridge(self._state.sequences.call, self._state.timeout_s)
         is_report = self._state.timeout_ms > self._state.timeout_max_ms

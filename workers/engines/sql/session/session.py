@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import pyarrow as pa
 from msgspec import msgpack, structs
@@ -66,7 +66,6 @@ OWN_SESSION = "each SQL command has its own session: use the PostgreSQL port"
 MODIFIERS = ("OR", "REPLACE", "TEMP", "TEMPORARY", "CONSTRAINT", "EVENT")
 MISSING = dict.fromkeys(("TRIGGER", "RULE", "PROCEDURE", "FUNCTION"), "put the logic into the application")
 MISSING |= {"EXTENSION": "gen_random_uuid() needs none"}
-T = TypeVar("T")
 
 
 class Request(NamedTuple):
@@ -169,7 +168,7 @@ class Session(SessionState):
         except TimeoutError:
             raise SqlError(*STATEMENT_TIMEOUT) from None
 
-    async def _run_as_statement(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _run_as_statement[T](self, work: Callable[[], Awaitable[T]]) -> T:
         self.transaction.outlasts_statement |= self.mode is CommitMode.DEFERRED or (
             self.mode is CommitMode.READ_ONLY and self.transaction.is_isolated
         )

@@ -5,9 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class TimeLimit:
@@ -45,7 +42,7 @@ class TimeLimit:
         finally:
             self._timeout = None
 
-    async def exclude(self, wait: Callable[[], Awaitable[T]]) -> T:
+    async def exclude[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         """Runs a wait that fails by itself if nothing moves. Its time counts only if it fails, or as far as all such
         waits together exceed the limit."""
         began_s = self._now()

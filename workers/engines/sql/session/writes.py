@@ -6,7 +6,6 @@ import asyncio
 import random
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
 
 from nodedb_node.native.timeouts import RETRY_SHARE
 from workers.engines.sql.database import TRANSIENT
@@ -32,7 +31,6 @@ CONFLICT_S, CONFLICT_S_MAX = 0.02, 0.4  # the longest pause after the first conf
 ATTEMPTS_MIN = 3  # after conflicts, however long they took
 NO_STATEMENT = postgres.Statement("")  # for writes that have no plan to keep
 OWNED_KEY = re.compile("sql:(?:table|index):([^:]+):")  # as in csrc/clients/owned_keys.h
-T = TypeVar("T")
 
 
 class Writes:
@@ -164,7 +162,7 @@ class Writes:
 
         return await self.retry_conflicts(attempt, at_once)
 
-    async def retry_conflicts(self, attempt: Callable[[], Awaitable[T]], commits: bool) -> T:
+    async def retry_conflicts[T](self, attempt: Callable[[], Awaitable[T]], commits: bool) -> T:
         """Retries after conflicts. An attempt keeps the locks of the earlier ones. Waits for locks do not count towards
         the time limit, and a change of leader that has used it up is followed by another attempt."""
         loop, locks = self._state.node.watchdog.loop, self._state.locks

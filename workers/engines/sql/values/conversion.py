@@ -81,7 +81,7 @@ def python_values(column: pa.Array) -> list[Any]:
     """Raises SqlError for a nested date that Python cannot hold."""
     try:
         return list(column.to_pylist())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         message = "a date or timestamp in a list, struct or map is infinite or outside the years 1 to 9999"
         raise SqlError("22008", message, "cast the value to text") from None
 

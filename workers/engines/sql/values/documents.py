@@ -123,7 +123,7 @@ def checked_json(text: str, column: Column, in_document: bool) -> str:
         return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode().decode()
     except RecursionError:
         raise SqlError("54001", f'the value of column "{column.name}" is nested too deeply') from None
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise SqlError("22P02", f'invalid input syntax for type json in column "{column.name}"') from None
 
 

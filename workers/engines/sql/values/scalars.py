@@ -40,7 +40,7 @@ def _make_parser(pattern: str, convert: Read) -> Read:
         try:
             if matches(text):
                 return convert(text)
-        except (ValueError, OverflowError, SqlError):
+        except ValueError, OverflowError, SqlError:
             raise UnsupportedByPlan from None
         raise UnsupportedByPlan
 
