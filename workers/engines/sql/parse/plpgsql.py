@@ -13,6 +13,7 @@ import msgspec
 from postgast.native import lib
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.json_depth import check_json_depth
 from workers.engines.sql.parse import scanner
 from workers.engines.sql.parse.owned_ddl import unsupported_error
 from workers.engines.sql.parse.postgres import (
@@ -83,7 +84,8 @@ def _call_parser(data: bytes) -> Tree:
     try:
         if result.error:
             raise scanner.syntax_error(result.error.contents.message.decode(errors="replace"))
-        function: Tree = msgspec.json.decode(result.plpgsql_funcs)[0]["PLpgSQL_function"]
+        check_json_depth(tree := result.plpgsql_funcs)
+        function: Tree = msgspec.json.decode(tree)[0]["PLpgSQL_function"]
         return function
     except RecursionError:
         raise SqlError(*TOO_DEEP) from None

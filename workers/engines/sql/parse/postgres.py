@@ -23,6 +23,7 @@ from google.protobuf import json_format
 from postgast.native import lib
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.json_depth import check_json_depth
 from workers.engines.sql.parse import scanner
 from workers.engines.sql.parse.scanner import REPAIRS_MAX, WRITES, Edit, Token, apply_edits, quote_identifier
 from workers.engines.sql.schema.namespaces import missing_schema_error
@@ -309,7 +310,8 @@ def _call_parser(data: bytes) -> tuple[list[Tree], SqlError | None, int]:
         if result.error:
             error = result.error.contents
             return [], scanner.syntax_error(error.message.decode(errors="replace")), error.cursorpos
-        return msgspec.json.decode(result.parse_tree)["stmts"], None, 0
+        check_json_depth(tree := result.parse_tree)
+        return msgspec.json.decode(tree)["stmts"], None, 0
     except RecursionError:
         return [], SqlError(*TOO_DEEP), 0
     finally:

@@ -12,6 +12,7 @@ from typing import Any
 import duckdb
 import msgspec
 
+from workers.engines.sql.json_depth import check_json_depth
 from workers.engines.sql.once import compute_once
 from workers.engines.sql.parse.placeholders import Placeholder
 from workers.engines.sql.parse.postgres import walk_nodes
@@ -50,6 +51,7 @@ def empty_database() -> duckdb.DuckDBPyConnection:
 def parse_query(cursor: duckdb.DuckDBPyConnection, text: str) -> Node:
     """The tree of a query; raises UnanalyzableQuery for all other texts."""
     raw = cursor.execute("SELECT json_serialize_sql(?::VARCHAR)", [text]).fetchall()[0][0]
+    check_json_depth(raw)
     tree = msgspec.json.decode(raw)
     if tree["error"] or len(tree["statements"]) != 1:
         raise UnanalyzableQuery

@@ -13,6 +13,7 @@ from decimal import Decimal
 from typing import Any, NoReturn
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.json_depth import check_json_depth
 from workers.engines.sql.schema import times
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.table import Column
@@ -96,6 +97,7 @@ _DECODER = json.JSONDecoder(parse_int=Decimal, parse_float=Decimal, parse_consta
 
 def json_value(text: str) -> Any:
     try:
+        check_json_depth(text)
         return _DECODER.decode(text)
     except RecursionError:
         raise SqlError("54001", "the JSON value is nested too deeply") from None

@@ -13,6 +13,7 @@ from typing import Any
 
 from nodedb_node.tabular import rows as tabular
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.json_depth import check_json_depth
 from workers.engines.sql.schema.column_types import reject_json_constant
 from workers.engines.sql.schema.table import INTEGERS, Column, Command
 
@@ -112,6 +113,7 @@ def _json_type(column: Column, text: str) -> str:
 def checked_json(text: str, column: Column, in_document: bool) -> str:
     """The text to store. A hash keeps it as it is; a document must be able to hold it exactly. Raises SqlError."""
     try:
+        check_json_depth(text)
         if not in_document:
             json.loads(text, parse_int=str, parse_float=str, parse_constant=reject_json_constant)
             return text
