@@ -4,8 +4,6 @@ The witnesses then get these commands one by one. So the node's MULTI, scripts a
 commands, and what the node refused is left out at the witnesses too.
 """
 
-import os
-import time
 import uuid
 from typing import NamedTuple
 
@@ -88,8 +86,7 @@ def requests_for_step(step: Step, db: int) -> list[Command]:
 
 
 def _new_once_token() -> bytes:
-    bits = time.time_ns() // 10**6 << 80 | 7 << 76 | 2 << 62 | int.from_bytes(os.urandom(7), "big")
-    return str(uuid.UUID(int=bits)).encode()
+    return str(uuid.uuid7()).encode()
 
 
 def _other_database(step: Step) -> int | None:

@@ -69,7 +69,7 @@ class CheckingClients:
         self._lock = threading.Lock()  # for the workloads and the violations
         self._threads: list[threading.Thread] = []
         self._workloads: list[Workload] = [self.transfers, JobQueue(plan.prefix)]
-        self._tours = Tours(plan.prefix, _new_token)
+        self._tours = Tours(plan.prefix, lambda: str(uuid.uuid7()))
         self._switches: list[Switch] = []  # those that have begun to write
         self._anchors = [f"{plan.prefix}{{{plan.seed}.{number}}}" for number in range(SLOTS_USED)]
         self._counters = Counter[str]()
@@ -219,11 +219,6 @@ class CheckingClients:
                         raise _cannot_check(door, error) from error
             time.sleep(RETRY_S)
         raise LoadError(f"no node has served the keys for {PATIENCE_S:.0f} s")
-
-
-def _new_token() -> str:
-    """Returns a version 7 UUID."""
-    return str(uuid.UUID(f"{time.time_ns() // 1_000_000:012x}7{uuid.uuid4().hex[13:]}"))
 
 
 def _check_replies(session: Session, pipeline: Pipeline, unanswered_max: int) -> None:
