@@ -119,7 +119,7 @@ def tls_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
     """Returns a TLS context that trusts the system's CAs if `ca` is empty; the client's certificate is optional. Raises
     OSError."""
     context = ssl.create_default_context(cafile=ca or None)
-    # Python 3.13 adds this flag, which refuses CAs that redis-cli accepts, such as those of plain `openssl req -x509`.
+    # This default flag refuses CAs that redis-cli accepts, such as those of plain `openssl req -x509`.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if cert:
         context.load_cert_chain(cert, key or None)

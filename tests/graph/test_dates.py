@@ -35,7 +35,7 @@ TEXTS = {
     "typeOf(localdatetime())": "Datetime",
 }
 ERRORS = {
-    "date('2021-02-29')": "Failed to parse date '2021-02-29': day is out of range",
+    "date('2021-02-29')": "Failed to parse date '2021-02-29': day 29 must be in range",
     "date('03/04/2020')": "ISO 8601",
     "date({year: 2021, ordinalDay: 366})": "ordinalDay is out of range",
     "date({year: 2020, quarter: 1, dayOfQuarter: 92})": "dayOfQuarter is out of range",

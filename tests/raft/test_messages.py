@@ -47,7 +47,7 @@ def test_messages_have_unique_tags_and_the_same_header() -> None:
 @pytest.mark.parametrize("member", MEMBERS, ids=lambda member: member.__name__)
 def test_messages_survive_their_encoding(member: type) -> None:
     samples = {int: 7, bool: True, bytes: b"x"}
-    hints = typing.get_type_hints(member)
+    hints = {name: getattr(hint, "__value__", hint) for name, hint in typing.get_type_hints(member).items()}
     values = {
         name: samples.get(getattr(hints[name], "__supertype__", hints[name]), ()) for name in member.__struct_fields__
     }

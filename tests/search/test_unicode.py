@@ -1,5 +1,7 @@
 """Words and tags follow Unicode's character classes and case, and may have any length."""
 
+import ctypes.util
+
 import pytest
 
 from nodedb_node.native.index import normalize_term, tokenize
@@ -22,8 +24,10 @@ def test_where_words_end(text: str, words: str) -> None:
 
 
 def test_folding_agrees_with_python_for_every_letter() -> None:
+    """Python may know a later version of Unicode than the system's utf8proc."""
+    category = ctypes.CDLL(ctypes.util.find_library("utf8proc")).utf8proc_category  # 0 if unassigned
     for letter in map(chr, range(0x1E944)):
-        if len(letter.casefold()) == 1 and not 0xD800 <= ord(letter) < 0xE000:
+        if len(letter.casefold()) == 1 and not 0xD800 <= ord(letter) < 0xE000 and category(ord(letter)):
             assert normalize_term(letter).decode() == letter.casefold(), hex(ord(letter))
     assert normalize_term("İ\u1e9eß").decode() == "ißß"
 
