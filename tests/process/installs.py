@@ -69,7 +69,7 @@ def java_libraries(pom: Path) -> Path:
     require("mvn", "javac")
 
     def install(home: Path) -> None:
-        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
         subprocess.run(["mvn", "-B", "-q", "-f", pom, goal, f"-DoutputDirectory={home}"], check=True, timeout=600)
 
     return _cached_install(pom, install) / "*"
