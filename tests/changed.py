@@ -21,7 +21,15 @@ ROOT = Path(__file__).resolve().parents[1]
 MAP = "docs/internals/modules.md"
 PRODUCT = ("csrc/", "nodedb_node/", "workers/")
 OWN_COMMANDS = ("tests/orms/", "tests/platforms/", "tests/releases/")  # `tools/test full` does not run these either
-BUILD = ("setup.py", "pyproject.toml", "constraints.txt", "tools/setup", "tools/lmdb", "tools/common.sh")
+BUILD = (
+    "setup.py",
+    "pyproject.toml",
+    "constraints.txt",
+    "tools/setup",
+    "tools/lmdb",
+    "tools/toolchain",
+    "tools/common.sh",
+)
 SUPPORT = ("tests/", "tools/")
 CHOOSERS = {"tests/changed.py", "tests/test_changed.py"}  # they name files without testing them
 PART = re.compile(r"^\| (\d+) \|[^|]*\|[^|]*\|([^|]*)\|([^|]*)\|", re.MULTILINE)

@@ -1,5 +1,6 @@
 # Sourced by the shell scripts in tools/.
 root=$(dirname "$(dirname "$(readlink -f "$0")")")
+PATH=$root/build/toolchain/bin:$PATH  # tools/setup fills it if the system lacks our Python or GCC
 setup_options=()  # run_module passes them to tools/setup
 
 wants_help() {  # the script's arguments

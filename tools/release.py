@@ -1,4 +1,4 @@
-"""Builds the sdist and the wheel in a bare Debian 12, and the client wheel. Tries both wheels in a bare Debian 13."""
+"""Builds the sdist and the wheel in a bare Debian 12, and the client wheel. Tries both wheels in a bare Debian 14."""
 
 from __future__ import annotations
 
@@ -27,6 +27,9 @@ BUNDLED = {
 }
 COMPILED_IN = ("libxxhash-dev",)
 TOOLS = "/opt/tools/bin"
+PYTHON = f"{roots.TOOLCHAIN}/python/bin/python"
+# Python's own flags would select the OpenSSL that came with it, which is newer than that of the wheel's users.
+SYSTEM_LIBRARIES = {"CC": "gcc", "CFLAGS": "-fno-strict-overflow -DNDEBUG", "LDSHARED": "gcc -shared"}
 LMDB = "/opt/lmdb"  # where a newer LMDB than Debian 12's is built
 READ_ARRAY = """import sys, zarr; from nodedb_node.arrays import Store
 assert zarr.open_array(Store(sys.argv[1], "cells"))[:].tolist() == [1, 2, 3, 4]"""
@@ -45,12 +48,13 @@ def build() -> Path:
     """Fills dist/ and returns the wheel's path. The wheel is built from the sdist, which tests that too."""
     require_released_level()
     root = roots.create_bare_system(12, "release-build")
-    root.install("gcc", "libc6-dev", "python3-dev", "python3-venv", *(package for _, package in REQUIRED), *OPTIONAL)
+    root.install("libc6-dev", *(package for _, package in REQUIRED), *OPTIONAL)
     root.install("xz-utils")
     root.copy_checkout("/src")
+    root.install_toolchain("/src")
     excluded = " ".join(f"--exclude {library}" for library in NOT_BUNDLED)
     root.shell(
-        f"""rm -rf /out; python3 -m venv /opt/tools; PATH={TOOLS}:$PATH
+        f"""rm -rf /out; {PYTHON} -m venv /opt/tools; PATH={TOOLS}:{roots.TOOLCHAIN}/bin:$PATH
         pip install -q -c constraints.txt build auditwheel patchelf setuptools wheel cffi
         python -m build --no-isolation --outdir /out/plain
         tools/lmdb {LMDB}
@@ -58,6 +62,7 @@ def build() -> Path:
         LD_LIBRARY_PATH={LMDB} auditwheel repair {excluded} --wheel-dir /out/repaired /out/plain/*.whl
         wheel unpack --dest /out/unpacked /out/repaired/*.whl""",
         cwd="/src",
+        env=SYSTEM_LIBRARIES,
     )
     add_notices(root, next((root / "/out/unpacked").iterdir()))
     root.shell(f"mkdir /out/dist; {TOOLS}/wheel pack -d /out/dist /out/unpacked/*; mv /out/plain/*.tar.gz /out/dist")
@@ -80,7 +85,7 @@ def add_notices(root: roots.DebianRoot, unpacked: Path) -> None:
 
 def verify_wheels(wheel: Path, client: Path) -> None:
     """Installs the wheels where there is no compiler, and uses every engine."""
-    root = roots.create_bare_system(13, "release-trial")
+    root = roots.create_bare_system(14, "release-trial")
     root.install("python3-venv")
     shutil.copy(wheel, root / "/tmp")
     root.shell(
@@ -94,7 +99,7 @@ def verify_wheels(wheel: Path, client: Path) -> None:
         roots.run(*root.command("/opt/client/bin/python", "-c", READ_ARRAY, f"redis://127.0.0.1:{node.port}"))
     root.install("libgnutls30t64", "libibverbs1")
     root.shell(f"/opt/node/bin/python -c 'import nodedb_node._quic, nodedb_node._verbs; {trial.HAS_MENDED_LMDB}'")
-    print(f"{client}\nthe wheel serves every engine on a bare Debian 13, and the client wheel reads from it")
+    print(f"{client}\nthe wheel serves every engine on a bare Debian 14, and the client wheel reads from it")
 
 
 if __name__ == "__main__":

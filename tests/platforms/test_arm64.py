@@ -1,4 +1,4 @@
-"""ARM64 under emulation: Debian 13's cross compiler builds for its ARM64 Python, which runs in qemu-user."""
+"""ARM64 under emulation: Debian 14's cross compiler builds for its ARM64 Python, which runs in qemu-user."""
 
 import sys
 import tomllib
@@ -12,12 +12,12 @@ LIBRARIES = (
     "libc6 liblmdb liburing libssl liblua5.1-0 libxxhash libutf8proc libngtcp2 libngtcp2-crypto-gnutls libgnutls28"
 )
 PYTHON = "/opt/arm64/bin/python"
-SITE = "/opt/arm64/lib/python3.13/site-packages"
+SITE = "/opt/arm64/lib/python3.14/site-packages"
 # The interpreter takes the script for itself, so the processes that it starts are emulated too.
 PREPARE = f"""
-cd /tmp; apt-get -qq download python3.13-minimal:arm64; dpkg -x python3.13-minimal*.deb /opt/python
+cd /tmp; apt-get -qq download python3.14-minimal:arm64; dpkg -x python3.14-minimal*.deb /opt/python
 mkdir -p /opt/arm64/bin {SITE}; echo 'home = /usr/bin' > /opt/arm64/pyvenv.cfg; echo /src > {SITE}/source.pth
-printf '#!/bin/sh\\nexec qemu-aarch64 -cpu cortex-a72 -0 "$0" /opt/python/usr/bin/python3.13 "$@"\\n' > {PYTHON}
+printf '#!/bin/sh\\nexec qemu-aarch64 -cpu cortex-a72 -0 "$0" /opt/python/usr/bin/python3.14 "$@"\\n' > {PYTHON}
 chmod +x {PYTHON}; cd /usr/local/bin
 ln -sf /usr/bin/aarch64-linux-gnu-gcc gcc; ln -sf gcc cc; ln -sf /usr/bin/aarch64-linux-gnu-ar ar
 """
@@ -37,7 +37,7 @@ def install_wheels(root):
         "-q",
         "--no-compile",
         "--only-binary=:all:",
-        "--python-version=3.13",
+        "--python-version=3.14",
         *(f"--platform={tag}" for tag in tags),
     ]
     wanted = [*project["dependencies"], *extras, "setuptools", "pytest", "hypothesis", "redis"]
@@ -49,7 +49,7 @@ def install_wheels(root):
 
 @pytest.fixture(scope="module")
 def root():
-    system = roots.create_bare_system(13, "arm64")
+    system = roots.create_bare_system(14, "arm64")
     system.copy_checkout("/src")
     if not (system / SITE / "cffi").exists():
         system.shell("dpkg --add-architecture arm64")

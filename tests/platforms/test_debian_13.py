@@ -1,4 +1,4 @@
-"""A bare Debian 13, with its Python, compiler and ngtcp2 1.x: the quickstart, clusters and the transport's tests."""
+"""A bare Debian 13, with micromamba and its own ngtcp2 1.x: the quickstart, clusters and the transport's tests."""
 
 import sys
 from contextlib import ExitStack
@@ -14,6 +14,7 @@ HERE = ["env", "NODEDB_CPU_PIN=false", sys.executable, "-m", "nodedb_node"]
 def root():
     system = roots.create_bare_system(13, "debian-13")
     system.copy_checkout("/src")
+    system.copy_micromamba()
     return system
 
 

@@ -30,7 +30,10 @@ def build():
                 stage.root.shell(rest, stage.cwd, stage.env, stage.user)
             case ["COPY", ".", target]:
                 stage.root.copy_checkout(target)
+            case ["COPY", "--from=mambaorg/micromamba:2", *_]:
+                stage.root.copy_micromamba()
             case ["COPY", origin, source, target]:
+                (stage.root / target).parent.mkdir(exist_ok=True)
                 roots.run("cp", "-aT", stages[origin.removeprefix("--from=")].root / source, stage.root / target)
             case ["ENV", *pairs]:
                 stage.env |= dict(pair.replace("$PATH", roots.ENVIRONMENT["PATH"]).split("=") for pair in pairs)

@@ -16,9 +16,10 @@ from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 HOME = CHECKOUT / "build" / "roots"
-SUITES = {12: "bookworm", 13: "trixie"}
+SUITES = {12: "bookworm", 13: "trixie", 14: "forky"}
 TRUSTED = "/etc/host-certificates.pem"  # the host's CA certificates, with which pip reaches the same index as outside
 PASSED_ON = ("PIP_INDEX_URL", "PIP_DEFAULT_TIMEOUT", "http_proxy", "https_proxy", "no_proxy")
+TOOLCHAIN = "/opt/toolchain"
 SOURCES = ("csrc", "nodedb_node", "workers", "tests", "tools")
 ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
@@ -26,6 +27,7 @@ ENVIRONMENT = {
     "LANG": "C.UTF-8",
     "DEBIAN_FRONTEND": "noninteractive",
     "PIP_CERT": TRUSTED,
+    "MAMBA_SSL_VERIFY": TRUSTED,
 }
 # The root is a mount point itself, so that programs in it can make namespaces and find their file system.
 ENTER = """root=$1 user=$2; shift 2; mount --bind "$root" "$root" &&
@@ -68,6 +70,17 @@ class DebianRoot:
     def install(self, *packages: str) -> None:
         self.shell(f"apt-get -qq update; apt-get -qq install -y --no-install-recommends {' '.join(packages)}")
 
+    def copy_micromamba(self) -> None:
+        """tools/toolchain needs it."""
+        if not (program := shutil.which("micromamba")):
+            raise Failed("micromamba must be on the PATH, to install Python and GCC in a bare system")
+        shutil.copy(program, self / "/usr/local/bin")
+
+    def install_toolchain(self, checkout: str) -> None:
+        """Installs Python and GCC into TOOLCHAIN, with the script of the checkout at this path in the system."""
+        self.copy_micromamba()
+        self.shell(f"{checkout}/tools/toolchain {TOOLCHAIN}")
+
     def packages(self) -> set[str]:
         """Returns the names of the installed packages."""
         return set(self.shell("dpkg-query -W -f '${Package}\\n'").split())
@@ -106,6 +119,7 @@ def _pristine_system(suite: str) -> Path:
     if not path.exists():
         HOME.mkdir(parents=True, exist_ok=True)
         run("rm", "-rf", "--one-file-system", unfinished)
-        run("unshare", "--mount", "debootstrap", "--variant=minbase", suite, unfinished)
+        # All suites use the script of sid, but an older debootstrap lacks the link for a newer one.
+        run("unshare", "--mount", "debootstrap", "--variant=minbase", suite, unfinished, "", "sid")
         unfinished.rename(path)
     return path
