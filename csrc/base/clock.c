@@ -2,7 +2,7 @@
 #include "base/clock.h"
 
 static uint64_t told_us;
-static _Thread_local uint64_t step_ns, stepped_ns;
+static thread_local uint64_t step_ns, stepped_ns;
 
 void nd_clock_set(uint64_t us) { told_us = us; }
 

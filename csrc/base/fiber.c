@@ -25,7 +25,7 @@ struct nd_fiber {
     bool returned;
 };
 
-static _Thread_local nd_fiber *entered; /* makecontext cannot pass a pointer */
+static thread_local nd_fiber *entered; /* makecontext cannot pass a pointer */
 
 static void fiber_main(void)
 {

@@ -5,7 +5,7 @@
 
 #define STEPS_PER_HOOK 2048
 
-static _Thread_local struct {
+static thread_local struct {
     void (*hook)(void *ctx);
     void *ctx;
     unsigned steps;

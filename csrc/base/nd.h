@@ -6,7 +6,7 @@
 #ifndef ND_H
 #define ND_H
 
-#include <stdbool.h>
+#include <stdckdint.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>

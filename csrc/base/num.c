@@ -16,7 +16,7 @@ static bool parse_digits(const uint8_t *p, const uint8_t *end, uint64_t *out)
     uint64_t v = 0;
     for (; p < end; p++) {
         uint64_t digit = (uint64_t)(*p - '0');
-        if (*p < '0' || *p > '9' || __builtin_mul_overflow(v, 10, &v) || __builtin_add_overflow(v, digit, &v))
+        if (*p < '0' || *p > '9' || ckd_mul(&v, v, 10) || ckd_add(&v, v, digit))
             return false;
     }
     *out = v;

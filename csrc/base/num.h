@@ -12,7 +12,7 @@
 #include <float.h>
 #include <string.h>
 
-_Static_assert(LDBL_MANT_DIG == 64 || LDBL_MANT_DIG == 113, "long double must be the 80-bit or the 128-bit format");
+static_assert(LDBL_MANT_DIG == 64 || LDBL_MANT_DIG == 113, "long double must be the 80-bit or the 128-bit format");
 
 #define ND_LONG_DOUBLE_MAX 0xf.fffffffffffffffp+16380L /* the largest 80-bit float */
 #define ND_I64_CHARS 20                                /* "-9223372036854775808" */

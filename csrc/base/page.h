@@ -39,7 +39,7 @@ nd_routing_table_routes(const nd_routing_table *page); /* ND_VSHARDS rows as hel
 /* Publish a table of ND_VSHARDS rows; one writer at a time. Returns its version. */
 uint64_t nd_routing_table_publish(nd_shm *shm, const nd_route *routes);
 /* cffi:end */
-_Static_assert(sizeof(nd_route) == 16, "shared layout");
+static_assert(sizeof(nd_route) == 16, "shared layout");
 
 struct nd_routing_table_mem {
     uint64_t index; /* version of the current table; version & 1 = its copy */

@@ -8,7 +8,7 @@
 
 #define UNIT 16ull
 #define SKIP_BYTES offsetof(nd_ring_rec, request_id)
-_Static_assert(sizeof(nd_ring_mem) % UNIT == 0 && SKIP_BYTES == UNIT, "any rest of a lap holds a skip record");
+static_assert(sizeof(nd_ring_mem) % UNIT == 0 && SKIP_BYTES == UNIT, "any rest of a lap holds a skip record");
 
 static uint64_t align_up(uint64_t v) { return (v + UNIT - 1) & ~(UNIT - 1); }
 

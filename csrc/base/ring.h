@@ -33,7 +33,7 @@ typedef struct nd_ring_mem {
     uint32_t want_room; /* set by a producer that waits for tail, and cleared when it is woken */
     uint8_t pad_consumer[116];
 } nd_ring_mem;
-_Static_assert(sizeof(nd_ring_mem) == 256, "shared layout; the ring's bytes follow");
+static_assert(sizeof(nd_ring_mem) == 256, "shared layout; the ring's bytes follow");
 
 typedef struct nd_ring_rec {
     uint32_t len; /* payload bytes; of a skip record: all bytes to the end of the lap */
@@ -45,7 +45,7 @@ typedef struct nd_ring_rec {
     uint64_t request_id;
     uint32_t src, dst;
 } nd_ring_rec;
-_Static_assert(sizeof(nd_ring_rec) == 32, "shared layout");
+static_assert(sizeof(nd_ring_rec) == 32, "shared layout");
 
 typedef struct nd_ring_tx { /* the producer's end */
     nd_ring_mem *mem;

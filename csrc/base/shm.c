@@ -28,7 +28,7 @@ typedef struct nd_shm_header {
     uint64_t table_version; /* on its own cache line: read once per turn by everyone */
     uint8_t pad_table[120];
 } nd_shm_header;
-_Static_assert(sizeof(nd_shm_header) == 256 && offsetof(nd_shm_header, table_version) == 128, "shared layout");
+static_assert(sizeof(nd_shm_header) == 256 && offsetof(nd_shm_header, table_version) == 128, "shared layout");
 
 struct nd_shm {
     uint8_t *base;

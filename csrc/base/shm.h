@@ -89,7 +89,7 @@ typedef struct nd_proc_mem {
     uint32_t sleeping; /* 0 = awake, else the ticket of this sleep; on its own line, see ringset.c */
     uint8_t pad_sleeping[124];
 } nd_proc_mem;
-_Static_assert(sizeof(nd_proc_mem) == 256 && offsetof(nd_proc_mem, sleeping) == 128, "shared layout");
+static_assert(sizeof(nd_proc_mem) == 256 && offsetof(nd_proc_mem, sleeping) == 128, "shared layout");
 
 nd_proc_mem *nd_shm_process_entry(nd_shm *shm, uint32_t process);
 uint64_t *nd_shm_script_time(nd_shm *shm); /* the latest TIME, which all workers update atomically */

@@ -32,9 +32,9 @@
 #define KEPT_MAX 8
 #define SEGMENT_CLASS (ND_SLAB_MAX / 16 + 1)
 
-_Static_assert(SEGMENT_CLASS + 64 - CHUNK_BYTES / ND_SLAB_MEDIUM_MAX < ND_SLAB_CLASSES, "every class has a place");
-_Static_assert(sizeof(nd_chunk) == ND_CACHE_LINE, "a chunk header is one cache line");
-_Static_assert(sizeof(nd_large) % 16 == 0, "a large object stays 16-byte aligned");
+static_assert(SEGMENT_CLASS + 64 - CHUNK_BYTES / ND_SLAB_MEDIUM_MAX < ND_SLAB_CLASSES, "every class has a place");
+static_assert(sizeof(nd_chunk) == ND_CACHE_LINE, "a chunk header is one cache line");
+static_assert(sizeof(nd_large) % 16 == 0, "a large object stays 16-byte aligned");
 
 static nd_chunk *chunk_of(const void *p)
 {

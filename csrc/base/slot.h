@@ -7,7 +7,7 @@
 #define ND_SLOT_H
 #include "base/nd.h"
 
-_Static_assert(ND_SLOTS == ND_VSHARDS * ND_SLOTS_PER_VSHARD, "a vShard is a whole number of slots");
+static_assert(ND_SLOTS == ND_VSHARDS * ND_SLOTS_PER_VSHARD, "a vShard is a whole number of slots");
 
 uint16_t nd_crc16(const uint8_t *p, uint32_t len);
 

@@ -9,7 +9,7 @@
 #define BACKLOG_BYTES_MAX 1048576
 /* For each worker or lane, since other clients' commands and replies wait behind the messages. Less on a slow link. */
 #define IN_FLIGHT_BYTES_MAX 262144
-_Static_assert(PUBSUB_ACKNOWLEDGE_BYTES < IN_FLIGHT_BYTES_MAX, "publishers would wait for ever");
+static_assert(PUBSUB_ACKNOWLEDGE_BYTES < IN_FLIGHT_BYTES_MAX, "publishers would wait for ever");
 
 /* Scales the backlog to BACKLOG_BYTES_MAX. */
 static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)

@@ -9,7 +9,7 @@
 
 #define MAP_BYTES 128
 
-_Static_assert(MAP_BYTES * 8 == ND_CMD_IDS_MAX, "one bit per command id");
+static_assert(MAP_BYTES * 8 == ND_CMD_IDS_MAX, "one bit per command id");
 
 typedef struct acl_pattern {
     uint8_t access;

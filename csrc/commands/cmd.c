@@ -16,11 +16,11 @@
 #define ROWS_MAX ND_COMMAND_ROWS
 #define INDEX_SIZE 2048
 #define IDS_MAX ND_CMD_IDS_MAX
-_Static_assert(ROWS_MAX >= IDS_MAX, "every command id can have a row");
+static_assert(ROWS_MAX >= IDS_MAX, "every command id can have a row");
 #define NAME_WORDS 4
 
-_Static_assert(sizeof((nd_cmdrow *)0)->name == NAME_WORDS * sizeof(uint64_t), "a name fills its words");
-_Static_assert(ROWS_MAX * 2 <= INDEX_SIZE, "a probe ends soon");
+static_assert(sizeof((nd_cmdrow *)0)->name == NAME_WORDS * sizeof(uint64_t), "a name fills its words");
+static_assert(ROWS_MAX * 2 <= INDEX_SIZE, "a probe ends soon");
 
 typedef struct entry {
     uint64_t word[NAME_WORDS]; /* the packed name, or its part after '|' */

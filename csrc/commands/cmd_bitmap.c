@@ -14,8 +14,7 @@ static bool parse_bit_offset(nd_cmd *c, const nd_arg *arg, uint32_t unit, int64_
     bool counted = unit > 0 && arg->len > 0 && arg->ptr[0] == '#';
     int64_t offset;
     if (!nd_parse_i64(arg->ptr + counted, arg->len - counted, &offset) ||
-        (counted && __builtin_mul_overflow(offset, (int64_t)unit, &offset)) || offset < 0 ||
-        offset >> 3 >= ND_VALUE_BYTES_MAX) {
+        (counted && ckd_mul(&offset, offset, (int64_t)unit)) || offset < 0 || offset >> 3 >= ND_VALUE_BYTES_MAX) {
         nd_reply_error(c->reply, ERR_BIT_OFFSET);
         return false;
     }

@@ -10,7 +10,7 @@
 #define BATCH_ROWS 256
 #define STEP_PAGES 1000
 
-_Static_assert(sizeof((nd_finding *)0)->key == ND_KEY_BYTES_MAX, "a finding holds any key");
+static_assert(sizeof((nd_finding *)0)->key == ND_KEY_BYTES_MAX, "a finding holds any key");
 
 /* Opens the collection whatever its type and expiry; returns false if the key holds none. */
 static bool open_any_collection(nd_cmd *c, uint32_t part, const nd_arg *key, nd_coll *h)

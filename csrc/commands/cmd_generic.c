@@ -122,8 +122,7 @@ static void set_expiry(nd_cmd *c, cmd_unit unit, const char *name)
         return;
     bool seconds = unit == CMD_SECONDS || unit == CMD_AT_SECONDS;
     bool relative = unit == CMD_SECONDS || unit == CMD_MILLISECONDS;
-    if ((seconds && __builtin_mul_overflow(then, 1000, &then)) ||
-        (relative && __builtin_add_overflow(then, c->now_ms, &then))) {
+    if ((seconds && ckd_mul(&then, then, 1000)) || (relative && ckd_add(&then, then, c->now_ms))) {
         nd_reply_errorf(c->reply, "ERR invalid expire time in '%s' command", name);
         return;
     }

@@ -120,7 +120,7 @@ static void cmd_hincrby(nd_cmd *c)
     cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     if (hash_find(c, &h, cmd_arg(c, 2), &p, &time_ms) && !nd_parse_i64(p.elem.val.ptr, p.elem.val.len, &value))
         cmd_error(c, "ERR hash value is not an integer");
-    else if (__builtin_add_overflow(value, by, &value))
+    else if (ckd_add(&value, value, by))
         cmd_error(c, "ERR increment or decrement would overflow");
     if (cmd_stopped(c))
         return;

@@ -300,7 +300,7 @@ static void increment_key_by(nd_cmd *c, int64_t by)
         nd_reply_error(c->reply, ERR_NOT_INTEGER);
         return;
     }
-    if (__builtin_add_overflow(value, by, &value)) {
+    if (ckd_add(&value, value, by)) {
         nd_reply_error(c->reply, "ERR increment or decrement would overflow");
         return;
     }

@@ -17,8 +17,7 @@ bool cmd_parse_expiry(nd_cmd *c, const nd_arg *arg, cmd_unit unit, const char *n
         return false;
     bool seconds = unit == CMD_SECONDS || unit == CMD_AT_SECONDS;
     bool relative = unit == CMD_SECONDS || unit == CMD_MILLISECONDS;
-    if (t <= 0 || (seconds && __builtin_mul_overflow(t, 1000, &t)) ||
-        (relative && __builtin_add_overflow(t, c->now_ms, &t))) {
+    if (t <= 0 || (seconds && ckd_mul(&t, t, 1000)) || (relative && ckd_add(&t, t, c->now_ms))) {
         nd_reply_errorf(c->reply, "ERR invalid expire time in '%s' command", name);
         return false;
     }

@@ -12,8 +12,8 @@
 #define PART_HEADER 8
 #define MESSAGE sizeof(nd_fast_path_msg)
 
-_Static_assert(MESSAGE == 80, "members of other versions read these bytes");
-_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "integers are written as they stand in memory");
+static_assert(MESSAGE == 80, "members of other versions read these bytes");
+static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "integers are written as they stand in memory");
 
 static nd_fast_path_msg message_at(const uint8_t *body, uint32_t i)
 {

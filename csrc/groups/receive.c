@@ -22,7 +22,7 @@
 
 #include <errno.h>
 
-_Static_assert(FORWARD_PREFIX_BYTES == PARKING_NOTE_BYTES, "a parked command keeps its prefix");
+static_assert(FORWARD_PREFIX_BYTES == PARKING_NOTE_BYTES, "a parked command keeps its prefix");
 
 /* Whether `commands` holds exactly n valid commands. Writes that need several vShards at once are valid only at the
  * coordinator (`apart`), or in a transaction that runs speculatively. */

@@ -21,8 +21,8 @@
 #define RECEIVES_MAX 64               /* batches of datagrams that are read at once */
 #define EVENTS_OF_ONE (ND_QUIC_STREAMS + 4)
 
-_Static_assert(ND_QUIC_STREAMS == ND_FRAME_CLASSES, "a stream for each class");
-_Static_assert(ND_QUIC_CONNS_MAX <= 65536, "a slot has 16 bits of a connection id");
+static_assert(ND_QUIC_STREAMS == ND_FRAME_CLASSES, "a stream for each class");
+static_assert(ND_QUIC_CONNS_MAX <= 65536, "a slot has 16 bits of a connection id");
 
 static const char PRIORITY[] = "NORMAL:-VERS-ALL:+VERS-TLS1.3:-CIPHER-ALL:+AES-128-GCM:+AES-256-GCM:+CHACHA20-POLY1305:"
                                "-GROUP-ALL:+GROUP-X25519:+GROUP-SECP256R1:%DISABLE_TLS13_COMPAT_MODE";

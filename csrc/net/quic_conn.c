@@ -19,7 +19,7 @@
  * ourselves. A window below the peer's acknowledgement threshold would stall for its ACK delay each time. */
 #define WINDOW_UNIT 65527
 
-_Static_assert(KEEPALIVE + UNANSWERED_FOR < 2000 * MS, "the manual promises that a dead peer is detected within 2 s");
+static_assert(KEEPALIVE + UNANSWERED_FOR < 2000 * MS, "the manual promises that a dead peer is detected within 2 s");
 
 static ngtcp2_conn *get_ngtcp2_conn(ngtcp2_crypto_conn_ref *ref) { return ((struct conn *)ref->user_data)->quic; }
 
@@ -172,7 +172,7 @@ static int on_probe_lost(ngtcp2_conn *quic, uint64_t size, void *user)
 }
 
 /* ngtcp2 drops a forged packet without an error, and gives this callback no connection. */
-static _Thread_local bool was_authentic;
+static thread_local bool was_authentic;
 
 static int on_decrypt(uint8_t *to, const ngtcp2_crypto_aead *aead, const ngtcp2_crypto_aead_ctx *ctx,
                       const uint8_t *sealed, size_t len, const uint8_t *nonce, size_t nonce_len, const uint8_t *head,

@@ -25,8 +25,8 @@
 #define GSO_BYTES_MAX 65000 /* the kernel's limit is 65507 with headers */
 #define GSO_SEGMENTS_MAX 64
 
-_Static_assert(sizeof(struct sockaddr_in6) <= sizeof(((nd_udp_addr *)0)->raw), "an address fits");
-_Static_assert(ND_UDP_RECV_MAX >= 2 * SLOTS, "at least one round of single datagrams");
+static_assert(sizeof(struct sockaddr_in6) <= sizeof(((nd_udp_addr *)0)->raw), "an address fits");
+static_assert(ND_UDP_RECV_MAX >= 2 * SLOTS, "at least one round of single datagrams");
 
 struct diversion {
     uint8_t prefix[ND_UDP_PREFIX_MAX];

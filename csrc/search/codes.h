@@ -6,7 +6,6 @@
  */
 #ifndef ND_CODES_H
 #define ND_CODES_H
-#include <stdbool.h>
 #include <stdint.h>
 
 #define CODES_SHORT_MIN 64 /* fewest dimensions for which one byte per component is precise enough */

@@ -6,7 +6,6 @@
  */
 #ifndef ND_HNSW_H
 #define ND_HNSW_H
-#include <stdbool.h>
 #include <stdint.h>
 
 #define HNSW_LINKS_MAX 512

@@ -21,7 +21,7 @@ typedef struct end { /* an open block's trailer; the first 28 bytes are stored *
     bool decimal; /* digits are the value at this scale */
     int64_t digits;
 } end;
-_Static_assert(offsetof(end, count) == OPEN_END - 2, "the end is copied as it lies here");
+static_assert(offsetof(end, count) == OPEN_END - 2, "the end is copied as it lies here");
 
 static const double powers[16] = {1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1, 1, 1, 1, 1, 1};
 

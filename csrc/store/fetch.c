@@ -111,7 +111,7 @@ static void request_free(request *r)
  * counts only if the thread has read from disk since its last slow read. */
 static bool was_page_cache_hit(uint64_t began_ns, uint32_t rows, uint32_t bytes)
 {
-    static _Thread_local long disk_reads;
+    static thread_local long disk_reads;
     return nd_clock_ns(CLOCK_MONOTONIC) - began_ns < FAST_READ_NS + (uint64_t)rows * FAST_ROW_NS + bytes ||
            !nd_thread_has_read_disk(&disk_reads);
 }

@@ -15,7 +15,7 @@
 typedef struct nd_filter {
     uint64_t blocks;       /* at most 2^32 */
     _Atomic uint64_t keys; /* number of added keys that set a new bit */
-    _Alignas(ND_FILTER_BLOCK_BYTES) _Atomic uint64_t word[];
+    alignas(ND_FILTER_BLOCK_BYTES) _Atomic uint64_t word[];
 } nd_filter;
 
 static inline uint64_t nd_filter_bytes(uint64_t blocks) { return sizeof(nd_filter) + blocks * ND_FILTER_BLOCK_BYTES; }

@@ -36,7 +36,7 @@ typedef struct table_record {
     uint64_t branch_pages, leaf_pages, overflow_pages, rows, root;
 } table_record;
 
-_Static_assert(sizeof(page_head) == 16 && sizeof(node_head) == 8 && sizeof(table_record) == 48, "LMDB's layout");
+static_assert(sizeof(page_head) == 16 && sizeof(node_head) == 8 && sizeof(table_record) == 48, "LMDB's layout");
 
 typedef struct page_node {
     node_head head;

@@ -14,8 +14,8 @@
 #define DEPTH_MASK 63
 #define DEAD_MAX 64
 
-_Static_assert(sizeof(nd_seg) == ND_SLAB_SEGMENT, "a segment is the slab's segment class");
-_Static_assert(sizeof(nd_rec) == 16, "a record header is 16 bytes");
+static_assert(sizeof(nd_seg) == ND_SLAB_SEGMENT, "a segment is the slab's segment class");
+static_assert(sizeof(nd_rec) == 16, "a record header is 16 bytes");
 
 static unsigned hash_shift_for_depth(unsigned depth) { return depth / RETAG_DEPTHS * RETAG_DEPTHS; }
 

@@ -115,7 +115,7 @@ static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_gro
     v->job = job;
 }
 
-_Static_assert(ND_STORE_SPLITS == ND_GROUPS_MAX, "the list of splits follows the headers of all groups");
+static_assert(ND_STORE_SPLITS == ND_GROUPS_MAX, "the list of splits follows the headers of all groups");
 
 int nd_store_checkpoint_begin(nd_store *s, const nd_store_group *groups, uint32_t n)
 {

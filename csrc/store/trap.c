@@ -10,7 +10,7 @@
 
 enum { ASSERTED = 1, SIGNALLED };
 
-static _Thread_local sigjmp_buf *volatile armed;
+static thread_local sigjmp_buf *volatile armed;
 static struct sigaction earlier[NSIG];
 
 static void on_signal(int number, siginfo_t *info, void *context)

@@ -11,7 +11,6 @@
 #ifndef ND_WRITE_CHECK_H
 #define ND_WRITE_CHECK_H
 #include <lmdb.h>
-#include <stdbool.h>
 
 /* Both return 0 if the write may go ahead, or else an LMDB code. They only read, and trap their faults. */
 int nd_check_put(MDB_cursor *cursor, const MDB_val *key); /* moves the cursor to the key's leaf */

@@ -15,7 +15,7 @@
 typedef struct socket_message {
     struct msghdr header;
     struct iovec data;
-    _Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(int))];
+    alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(int))];
     char byte;
 } socket_message;
 

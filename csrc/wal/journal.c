@@ -29,7 +29,7 @@
 #define PATIENCE_US_MIN 10000
 #define PATIENCE_US_MAX 2000000
 
-_Static_assert(ND_WORKERS_MAX <= 64, "a set of workers is one word");
+static_assert(ND_WORKERS_MAX <= 64, "a set of workers is one word");
 
 /* A record in the file. A position is segment << 32 | offset. The first `stored` bytes of the append follow. */
 typedef struct record {
@@ -39,7 +39,7 @@ typedef struct record {
     uint64_t position;
     uint64_t acknowledged; /* the position of the session's last append that was durable in the journal, or 0 */
 } record;
-_Static_assert(sizeof(record) == 32, "file format");
+static_assert(sizeof(record) == 32, "file format");
 
 enum { EMPTY, POSTED, TAKEN, DURABLE, DECLINED, FAILED, STATES };
 
@@ -55,8 +55,8 @@ static const uint8_t TRANSITIONS[STATES][STATES] = {
 };
 
 typedef struct slot {
-    _Alignas(64) _Atomic uint64_t word; /* ticket * STATES + state; the ticket rises with each post */
-    _Atomic uint64_t synced, asked;     /* tickets up to which the segments are synced, and should be */
+    alignas(64) _Atomic uint64_t word; /* ticket * STATES + state; the ticket rises with each post */
+    _Atomic uint64_t synced, asked;    /* tickets up to which the segments are synced, and should be */
     _Atomic uint64_t session, acknowledged;
     record head;
     uint8_t append[ND_JOURNAL_APPEND_BYTES_MAX];

@@ -37,10 +37,10 @@
 static const char SEGMENT_MAGIC[8] = {'N', 'D', 'W', 'A', 'L', 'S', 'E', 'G'};
 static const char APPEND_MAGIC[4] = {'N', 'D', 'A', 'P'};
 
-_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the put and get functions copy little-endian words");
-_Static_assert(ND_WAL_SEGMENT_HEADER_BYTES % ND_WAL_ALIGN == 0, "the first append begins on a sector");
-_Static_assert(ND_WAL_SEGMENT_HEADER_BYTES % ND_WAL_SECTOR_MAX == 0, "and shares none with the segment's header");
-_Static_assert(ND_ENTRY_BYTES_MAX + 1024 <= ND_WAL_APPEND_BYTES_MAX, "the largest entry fits in one append");
+static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the put and get functions copy little-endian words");
+static_assert(ND_WAL_SEGMENT_HEADER_BYTES % ND_WAL_ALIGN == 0, "the first append begins on a sector");
+static_assert(ND_WAL_SEGMENT_HEADER_BYTES % ND_WAL_SECTOR_MAX == 0, "and shares none with the segment's header");
+static_assert(ND_ENTRY_BYTES_MAX + 1024 <= ND_WAL_APPEND_BYTES_MAX, "the largest entry fits in one append");
 
 static void put32(uint8_t *p, uint32_t v) { memcpy(p, &v, 4); }
 static void put64(uint8_t *p, uint64_t v) { memcpy(p, &v, 8); }

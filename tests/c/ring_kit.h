@@ -104,7 +104,7 @@ static inline bool kit_is(const uint8_t *bytes, uint32_t len, uint64_t seed)
 
 static inline int kit_push(nd_ringset *set, uint32_t peer, uint64_t id, uint32_t len)
 {
-    static _Thread_local uint8_t bytes[KIT_MESSAGE_BYTES_MAX];
+    static thread_local uint8_t bytes[KIT_MESSAGE_BYTES_MAX];
     kit_fill(bytes, len, id);
     nd_arg arg = {bytes, len};
     return nd_ringset_push(set, peer, (uint8_t)(1 + id % 200), id, &arg, 1);

@@ -202,7 +202,7 @@ static void a_new_coordinator_finds_the_same_time(void)
 {
     start();
     coordinator *all = ws[0].engine->coordinator;
-    const __typeof__(all->forward) forward = all->forward;
+    const typeof(all->forward) forward = all->forward;
     SEND(&cs[0], "multi\nset %s 1 px 9000\nset %s 1 px 9000\nexec\n", near, far);
     commit_once(ws, 1);
     settle_both(ws);
@@ -230,7 +230,7 @@ static void an_inherited_commit_holds_only_what_it_needs(bool has_applied_near)
 {
     start();
     coordinator *all = ws[0].engine->coordinator;
-    const __typeof__(all->forward) forward = all->forward;
+    const typeof(all->forward) forward = all->forward;
     const char *third = keys[0][3];
     ws[0].has_members = true; /* so that a transaction over two of its groups takes locks */
     SEND(&cs[0], "mset %s 1 %s 1\n", near, far);

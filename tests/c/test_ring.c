@@ -83,7 +83,7 @@ static void laps(void)
         for (int i = 0; i < 7; i++)
             id += (uint64_t)push(&p.tx, id, i % 2 ? len : ND_RING_RECORD_BYTES_MAX - len);
         nd_ring_publish(&p.tx);
-        for (int i = 0; got < id; i++, got++) {
+        for (; got < id; got++) {
             const nd_ring_rec *rec;
             const uint8_t *payload;
             ND_ASSERT(nd_ring_next(&p.rx, &rec, &payload) == 1 && rec->request_id == got);

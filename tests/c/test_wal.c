@@ -323,7 +323,7 @@ static void a_rewritten_replica_keeps_entries_before_it(void)
     nd_wal_rec recs[] = {{.type = ND_WAL_ENTRY, .kind = ND_WAL_DATA, .group = 1, .term = 1, .index = 7},
                          {.type = ND_WAL_REWRITE, .group = 1, .data = (const uint8_t *)"\12\1", .len = 2},
                          {.type = ND_WAL_ENTRY, .kind = ND_WAL_DATA, .group = 1, .term = 1, .index = 8}};
-    _Static_assert(ND_WAL_REPLICA == 10, "the octal escape above");
+    static_assert(ND_WAL_REPLICA == 10, "the octal escape above");
     ND_ASSERT(nd_wal_index_add_append(b, recs, 3, 3, 4096, last) == 0);
     const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     ND_ASSERT(g->first == 7 && g->last == 8 && g->has_replica && !g->removed && last[1] == 8);

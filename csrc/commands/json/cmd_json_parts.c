@@ -161,7 +161,7 @@ static void add_or_multiply(document *d, const json_number *a, const json_number
 {
     int64_t whole;
     bool fits = a->is == JSON_IS_INT && b->is == JSON_IS_INT &&
-                !(times ? __builtin_mul_overflow(a->i, b->i, &whole) : __builtin_add_overflow(a->i, b->i, &whole));
+                !(times ? ckd_mul(&whole, a->i, b->i) : ckd_add(&whole, a->i, b->i));
     double v = times ? a->d * b->d : a->d + b->d;
     if (fits)
         json_add_int(&d->edits.bytes, whole);

@@ -310,7 +310,7 @@ static void begin_bucket(buckets *b, int64_t ts)
     const range_options *o = b->o;
     b->begin = range_bucket_start(ts, o->bucket_ms, o->align_ms);
     const int64_t offset = b->begin ? 0 : (o->bucket_ms - o->align_ms % o->bucket_ms) % o->bucket_ms;
-    if (__builtin_add_overflow(b->begin, o->bucket_ms - offset, &b->end))
+    if (ckd_add(&b->end, b->begin, o->bucket_ms - offset))
         b->end = INT64_MAX;
     memset(b->of, 0, o->n_kinds * sizeof *b->of);
     b->begun = true;

@@ -73,7 +73,7 @@ static bool parse_number(const uint8_t **p, const uint8_t *end, uint64_t *v)
 {
     const uint8_t *from = *p;
     for (*v = 0; *p < end && **p >= '0' && **p <= '9'; (*p)++)
-        if (__builtin_mul_overflow(*v, 10, v) || __builtin_add_overflow(*v, (uint64_t)(**p - '0'), v))
+        if (ckd_mul(v, *v, 10) || ckd_add(v, *v, (uint64_t)(**p - '0')))
             return false;
     return *p > from;
 }

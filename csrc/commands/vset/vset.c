@@ -13,7 +13,7 @@
 #define HEAD ((uint32_t)sizeof(vset_head))
 #define STEPS 127
 
-_Static_assert(sizeof(vset_head) == 24, "stored");
+static_assert(sizeof(vset_head) == 24, "stored");
 
 void vset_open(nd_cmd *c, nd_coll *h, vset_form *form)
 {

@@ -20,7 +20,7 @@
 #define SLICE_ARGS 2
 #define GROUP_ARGS 2
 
-_Static_assert((ND_DUE_FREE + 1) * ND_WORKERS_MAX <= PART_MASK, "a bundle's dest has its kind of step and its worker");
+static_assert((ND_DUE_FREE + 1) * ND_WORKERS_MAX <= PART_MASK, "a bundle's dest has its kind of step and its worker");
 
 /* ---- at the coordinator ---- */
 

@@ -25,7 +25,7 @@ typedef struct call_header { /* its encoding is its layout in memory */
     uint32_t is_tracked; /* as in script_call */
 } call_header;
 
-_Static_assert(sizeof(call_header) == CALL_HEAD_BYTES, "the header travels between nodes");
+static_assert(sizeof(call_header) == CALL_HEAD_BYTES, "the header travels between nodes");
 
 /* `argv` is an nd.script command. */
 static inline call_header call_header_of(const nd_arg *argv)

@@ -4,7 +4,7 @@
 #include "engine/entry.h"
 
 #define VSHARD_BITS 10
-_Static_assert(ND_VSHARDS == 1 << VSHARD_BITS, "a lock's vShard and its count share a u16");
+static_assert(ND_VSHARDS == 1 << VSHARD_BITS, "a lock's vShard and its count share a u16");
 
 /* Removes the first n bytes, and returns them. */
 static nd_arg take_bytes(nd_arg *from, uint32_t n)

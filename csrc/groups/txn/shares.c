@@ -205,7 +205,7 @@ void shares_merge_results(nd_engine *e, const txn_request *ask, const nd_arg *re
     e->coordinator->merged = NULL;
 }
 
-_Static_assert(RECEIPT_RESULTS == SHARE_RESULTS, "the answer to a question is the reply to a divided request");
+static_assert(RECEIPT_RESULTS == SHARE_RESULTS, "the answer to a question is the reply to a divided request");
 
 void shares_reply_from_results(nd_engine *e, const vshard_request *req, const nd_arg *results)
 {

@@ -22,7 +22,7 @@
 #define REMEDY "give the keys a common {tag} or a key family ([keys] families) to lift this limit"
 static const char TOO_LARGE[] = "ERR the values of these keys total more than 17 MiB: " REMEDY;
 static const char ONE_TOO_LARGE[] = "ERR a value is larger than 17 MiB, and the keys are in several vShards: " REMEDY;
-_Static_assert(sizeof ONE_TOO_LARGE <= WORKSPACE_ERROR_BYTES, "callers copy the error");
+static_assert(sizeof ONE_TOO_LARGE <= WORKSPACE_ERROR_BYTES, "callers copy the error");
 
 static void record_store_error(nd_engine *e, int rc)
 {
