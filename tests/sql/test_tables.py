@@ -107,9 +107,10 @@ def test_errors_have_the_codes_of_postgresql() -> None:
         assert refused.value.code == code, text
 
 
-def test_a_client_cannot_raise_its_timeout_above_the_node_s(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("session_ms", "pool"), [(0, "THREADS"), (20, "THREADS"), (100, "REPORT_THREADS")])
+def test_a_query_that_times_out_frees_its_thread(monkeypatch: pytest.MonkeyPatch, session_ms: int, pool: str) -> None:
     threads = ThreadPoolExecutor(1)
-    monkeypatch.setattr("workers.engines.sql.session.queries.THREADS", threads)
+    monkeypatch.setattr(f"workers.engines.sql.session.queries.{pool}", threads)
 
     async def visible(*_):
         return Visible([], [])
@@ -118,7 +119,7 @@ def test_a_client_cannot_raise_its_timeout_above_the_node_s(monkeypatch: pytest.
         node = MagicMock(home=Shards([], 1).homes[0], timeout_ms=50, visible_tables=visible)
         node.list_names = AsyncMock(return_value=NameDirectory())
         session = Session(node, b"ann")
-        session.timeout_ms = 999_999_999
+        session.timeout_ms = session_ms
         with pytest.raises(SqlError, match="statement timeout"):
             await session.run_statement("SELECT count(*) FROM range(10000000000) a(x), range(1000) b(y) WHERE x%7=y%13")
         await asyncio.to_thread(threads.shutdown)
