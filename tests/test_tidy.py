@@ -126,9 +126,9 @@ def test_packages_import_only_lower_ones() -> None:
 
 
 # The same for workers/engines/sql/. Its other modules stand above all of these.
-SQL_FLOORS = ["once", "reversible", "deadlines", "errors", "schema", "parse", "locks", "wire", "values", "database"]
-SQL_FLOORS += ["statement_counts", "rewrite", "plan", "memory", "run", "txn", "read", "write", "ddl", "session"]
-SQL_FLOORS += ["pgwire"]
+SQL_FLOORS = ["once", "reversible", "deadlines", "errors", "json_depth", "schema", "parse", "locks", "wire", "values"]
+SQL_FLOORS += ["database", "statement_counts", "rewrite", "plan", "memory", "run", "txn", "read", "write", "ddl"]
+SQL_FLOORS += ["session", "pgwire"]
 
 
 def test_the_stages_of_sql_import_only_lower_ones() -> None:

@@ -473,7 +473,8 @@ def test_handshakes_per_turn_are_limited(stage: QuicStage, server: QuicPlayer) -
     callers = [RawPeer(stage, server) for _ in range(3 * HANDSHAKES_TURN)]
     for turn in (1, 2):
         server.endpoint.turn()
-        assert server.endpoint.carrier.stats().handshaking == turn * HANDSHAKES_TURN
+        # The limit counts initial packets, and aioquic's first message takes two.
+        assert server.endpoint.carrier.stats().handshaking == turn * HANDSHAKES_TURN // 2
     for caller in callers:
         caller.refused(CloseReason.NO_CERTIFICATE)
 

@@ -19,7 +19,7 @@
 
 #define ORIGINAL(name) \
     ({ \
-        static __typeof__(name) *original; \
+        static typeof(name) *original; \
         original ? original : (original = dlsym(RTLD_NEXT, #name)); \
     })
 
