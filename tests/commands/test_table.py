@@ -111,4 +111,10 @@ def test_commands_of_later_versions_wait_for_all_nodes() -> None:
 def test_the_syntax_of_every_command_can_be_read() -> None:
     """redis-cli asks for all of them when it starts."""
     found = {row.name: command_syntax.arguments(row.name) for row in table.ROWS}
-    assert [argument.get("token") for argument in found["graph.query"]] == [None, None, "--compact", "TIMEOUT"]
+    assert [argument.get("token") for argument in found["graph.query"]] == [
+        None,
+        None,
+        "--compact",
+        "TIMEOUT",
+        "VERSION",
+    ]

@@ -326,8 +326,8 @@ json.clear O(N): key:k [path]
 json.resp O(N): key:k [path]
 json.debug|memory O(N): key:k [path]
 json.debug|help O(1):
-graph.query O(N): graph:k query ["--compact"] [TIMEOUT=milliseconds:i]
-graph.ro_query O(N): graph:k query ["--compact"] [TIMEOUT=milliseconds:i]
+graph.query O(N): graph:k query ["--compact"] [TIMEOUT=milliseconds:i] [VERSION=version:i]
+graph.ro_query O(N): graph:k query ["--compact"] [TIMEOUT=milliseconds:i] [VERSION=version:i]
 graph.explain O(N): graph:k query
 graph.delete O(1): graph:k
 graph.list O(N):

@@ -10,7 +10,7 @@ async function use(port) {
     "UNWIND $riders AS rider MERGE (t:Team {name: rider.team}) CREATE (:Rider {name: rider.name})-[:RIDES {since: 2020}]->(t)",
     { params: { riders: [{ name: 'Val "46"', team: "Yamaha" }, { name: "Dani", team: "Honda" }, { name: "Marc", team: "Honda" }] } },
   );
-  assert.ok(made.metadata.includes("Nodes created: 5"));
+  assert.equal(made.stats.nodesCreated, 5);
   await graph.createNodeRangeIndex("Team", "name");
 
   const text = "MATCH p = (r:Rider)-[e]->(:Team {name: $team}) RETURN r, e, p, {list: [1.5, true, null]} AS map";
@@ -21,9 +21,17 @@ async function use(port) {
   assert.deepEqual([e.relationshipType, e.sourceId, e.properties.since], ["RIDES", r.id, 2020]);
   assert.deepEqual([p.nodes.length, p.edges.length, map.list], [2, 1, [1.5, true, null]]);
 
-  assert.ok((await graph.explain("MATCH (t:Team {name: 'Honda'}) RETURN t")).join().includes("Index Scan"));
+  assert.ok((await graph.explain("MATCH (t:Team {name: 'Honda'}) RETURN t")).toString().includes("Index Scan"));
   await assert.rejects(graph.roQuery("CREATE ()"), /read-only/);
   assert.ok((await db.list()).includes("riders"));
+
+  // Another client replaces the graph, so the names that this one has cached are wrong.
+  const other = await FalkorDB.connect({ socket: { host: "127.0.0.1", port } });
+  await other.selectGraph("riders").delete();
+  await other.selectGraph("riders").query("CREATE (:Horse {age: 3})");
+  await other.close();
+  const [{ h }] = (await graph.query("MATCH (h) SET h.age = h.age + 1 RETURN h")).data;
+  assert.deepEqual([h.labels, { ...h.properties }], [["Horse"], { age: 4 }]);
   await graph.delete();
   await db.close();
 }

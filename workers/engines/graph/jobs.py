@@ -18,6 +18,7 @@ from workers.engines.graph.wire import ChangeConstraint, Configure, Load, Mode, 
 
 LOAD_TIMEOUTS = 10  # GRAPH.BULK has no TIMEOUT option, so it may take this many times as long as a query.
 INDEXES_LEFT, GHOSTS_LEFT = b"indexes", b"ghosts"  # What a deferred step replies if there is more to do.
+VERSION_MISMATCH = b"*2\r\n-version mismatch\r\n:%d\r\n"
 READ_ONLY = "ERR graph.RO_QUERY is to be executed only on read-only queries"
 
 
@@ -76,6 +77,8 @@ def query_job(request: RunQuery, settings: Configure) -> Job:
         raise GraphError(READ_ONLY)
 
     def execute(graph: StoredGraph) -> Callable[[], bytes]:
+        if request.names_version not in (None, version := graph.schema.names_version):
+            return lambda: VERSION_MISMATCH % version
         if request.mode is Mode.PROFILE:
             lines = query.profile(graph, parameters, host, time.monotonic)
             return lambda: resp.array(list(map(replies.bulk, lines)))

@@ -51,6 +51,7 @@ class RunQuery(Message, frozen=True):
     compact: bool
     protocol: int  # The RESP version: 2 or 3.
     timeout_ms: int  # 0 selects the configured timeout.
+    names_version: int | None = None  # The query runs only if the schema has this version.
 
 
 class ChangeConstraint(Message, frozen=True):

@@ -50,19 +50,21 @@ def _parse_count(word: bytes, what: str) -> int:
 
 
 async def graph_query_command(mode: wire.Mode, ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    """GRAPH.QUERY, GRAPH.RO_QUERY, GRAPH.EXPLAIN and GRAPH.PROFILE: graph query [--compact] [TIMEOUT ms]."""
+    """GRAPH.QUERY, RO_QUERY, EXPLAIN and PROFILE: graph query [--compact] [TIMEOUT ms] [VERSION n]."""
     name, text, options = _check_graph_usable(ctx, argv[1]), argv[2], iter(argv[3:])
-    compact, timeout_ms = False, 0
+    compact, timeout_ms, version = False, 0, None
     for option in options:
         if option.lower() == b"--compact":
             compact = True
         elif option.lower() == b"timeout":
             timeout_ms = _parse_count(next(options, b""), "the query's timeout")
+        elif option.lower() == b"version":
+            version = _parse_count(next(options, b""), "the schema's version")
         else:
             return resp.error(SYNTAX)
     allows_writes = mode in (wire.Mode.QUERY, wire.Mode.PROFILE)
     may_write = allows_writes and (len(text) > SEARCHED_BYTES_MAX or bool(WRITES.search(text.lower())))
-    return await ctx.graphs.run(wire.RunQuery(name, text, mode, compact, ctx.resp, timeout_ms), may_write)
+    return await ctx.graphs.run(wire.RunQuery(name, text, mode, compact, ctx.resp, timeout_ms, version), may_write)
 
 
 async def graph_delete_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:

@@ -5,6 +5,7 @@ Invariant: names are only appended, because clients keep the lists and compact r
 
 from __future__ import annotations
 
+import zlib
 from functools import cached_property
 from typing import Literal, NamedTuple
 
@@ -47,6 +48,12 @@ class Schema(msgspec.Struct, frozen=True, dict=True):
     numbers: tuple[int, ...] = ()  # The number under which each index is stored.
     next_number: int = 0
     constraints: tuple[Constraint, ...] = ()
+
+    @cached_property
+    def names_version(self) -> int:
+        """Tells a client whether its lists of names are current, also if the graph was replaced. Clients begin at 0."""
+        names = self.labels, self.types, self.keys
+        return zlib.crc32(msgspec.msgpack.encode(names)) + 1 if any(names) else 0
 
     @cached_property
     def label_numbers(self) -> dict[str, int]:
