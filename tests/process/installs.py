@@ -14,6 +14,7 @@ from tests.programs import require
 
 # Compiling every module would take most of the time, and the tests import few of them.
 PIP_INSTALL = ("install", "--quiet", "--no-deps", "--no-compile", "--only-binary", ":all:")
+PIP_INSTALL += ("--ignore-requires-python",)  # langchain-redis is pure Python, but declares 3.13 as its last version
 
 
 def _pip(*arguments: str | Path) -> None:

@@ -202,6 +202,7 @@ def llama_index() -> None:
     from llama_index.core.schema import NodeRelationship, RelatedNodeInfo, TextNode
     from llama_index.core.vector_stores.types import MetadataFilter, MetadataFilters, VectorStoreQuery
     from llama_index.vector_stores.redis import RedisVectorStore
+    from redis.asyncio import Redis
     from redisvl.schema import IndexSchema
 
     vector = {"dims": 2, "algorithm": "hnsw", "distance_metric": "cosine"}
@@ -209,7 +210,9 @@ def llama_index() -> None:
     fields = [{"name": name, "type": kind} for name, kind in kinds.items()]
     fields += [{"name": "vector", "type": "vector", "attrs": vector}]
     schema = IndexSchema.from_dict({"index": {"name": "notes", "prefix": "note"}, "fields": fields})
-    store = RedisVectorStore(schema=schema, redis_url=jobs.URL, overwrite=True)
+    # Left to itself, it would make this client with options that redis-py 8.2 refuses.
+    async_client = Redis.from_url(jobs.URL)
+    store = RedisVectorStore(schema=schema, redis_url=jobs.URL, redis_client_async=async_client, overwrite=True)
     notes = [
         TextNode(text=f"{about} text", id_=about, embedding=place, metadata={"about": about})
         for about, place in (("cats", [1.0, 0.1]), ("dogs", [0.1, 1.0]))

@@ -168,14 +168,18 @@ def use_graphiti(port):
     from graphiti_core.driver.falkordb_driver import FalkorDriver
     from graphiti_core.edges import EntityEdge, EpisodicEdge
     from graphiti_core.embedder.client import EmbedderClient
+    from graphiti_core.llm_client import LLMRuntime, LLMTransport
     from graphiti_core.llm_client.client import LLMClient
     from graphiti_core.nodes import EntityNode, EpisodeType, EpisodicNode
-    from graphiti_core.search.search_config_recipes import COMBINED_HYBRID_SEARCH_CROSS_ENCODER
+    from graphiti_core.search.search_config import SearchScope
     from graphiti_core.utils.bulk_utils import add_nodes_and_edges_bulk
 
     class Counting(EmbedderClient):
         async def create(self, input_data):
             return embed(str(input_data))
+
+        async def create_batch(self, input_data_list):
+            return [*map(embed, input_data_list)]
 
     class NoModel(LLMClient):
         async def _generate_response(self, *arguments, **options):
@@ -187,7 +191,8 @@ def use_graphiti(port):
 
     async def remember():
         driver = FalkorDriver(HOST, port, database="pets")
-        graphiti = Graphiti(graph_driver=driver, llm_client=NoModel(None), embedder=Counting(), cross_encoder=InOrder())
+        runtime = LLMRuntime(LLMTransport(NoModel(None)).model("none"))
+        graphiti = Graphiti(graph_driver=driver, llm_runtime=runtime, embedder=Counting(), cross_encoder=InOrder())
         await graphiti.build_indices_and_constraints()
         common = {"group_id": "pets", "created_at": datetime.now(UTC)}
         ann, cat, dog = (EntityNode(name=name, labels=["Being"], **common) for name in ("Ann", "cat", "dog"))
@@ -199,17 +204,18 @@ def use_graphiti(port):
             for pet, fact in ((cat, "Ann feeds a cat"), (dog, "Ann walks a dog"))
         ]
         await add_nodes_and_edges_bulk(driver, [episode], [mention], [ann, cat, dog], facts, Counting())
-        await facts[0].save(driver)
+        await graphiti.edges.save(facts[0])
 
         async def found(text, **options):
-            return [edge.fact for edge in await graphiti.search(text, group_ids=["pets"], **options)]
+            return [edge.fact for edge in (await graphiti.search(text, group_ids=["pets"], **options)).edges]
 
-        assert await found("dog") == await found("walks dog", center_node_uuid=ann.uuid) == ["Ann walks a dog"]
-        results = await graphiti.search_("cat", COMBINED_HYBRID_SEARCH_CROSS_ENCODER, group_ids=["pets"])
+        near_ann = await found("walks dog", reranker="node_distance", center_node_uuid=ann.uuid)
+        assert await found("dog") == near_ann == ["Ann walks a dog"]
+        results = await graphiti.search("cat", scope=[*SearchScope], reranker="cross_encoder", group_ids=["pets"])
         assert "cat" in [node.name for node in results.nodes] and [one.name for one in results.episodes] == ["day"]
-        assert len(await EntityEdge.get_by_node_uuid(driver, ann.uuid)) == 2
+        assert len(await graphiti.edges.entity.get_by_node_uuid(ann.uuid, "pets")) == 2
         assert len(await graphiti.retrieve_episodes(datetime.now(UTC), group_ids=["pets"])) == 1
-        await dog.delete(driver)
+        await graphiti.nodes.delete(dog)
         assert await found("dog") == []
         await graphiti.close()
 
