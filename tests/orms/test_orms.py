@@ -47,7 +47,10 @@ relreplident relnatts attcacheoff attalign attstorage attlen attbyval attcollati
 confdeltype confmatchtype conbin connoinherit conpfeqop conppeqop conffeqop typsubscript typreceive typsend typmodin
 typmodout typanalyze typalign typcollation typdefaultbin typdefault typbyval typinput typoutput typstorage
 typispreferred typarray"""
-REFUSED = {"sequelize": {"find or create": "functions are not supported"}}
+REFUSED = {
+    "sequelize": {"find or create": "functions are not supported"},
+    "gorm": {"float with 16 places": "rounding is not supported"},
+}
 
 
 @pytest.fixture

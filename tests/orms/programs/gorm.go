@@ -90,8 +90,11 @@ func queries(db *gorm.DB) {
 	ann := Worker{Name: "Ann", Age: 30, Born: &born, Firm: &Firm{Name: "Mill"}, Notes: map[string]any{"level": 2},
 		Bills: []Bill{{Amount: 19.99, Code: "7"}, {Amount: 0.125, Code: "08"}}, Skills: []Skill{{Name: "Go"}, {Name: "C"}}}
 	show("create with associations", db.Create(&ann).Error, &ann.ID, &ann.Bills)
-	others := []Worker{{Name: "Bob", Bills: []Bill{{Amount: 1.0 / 3, Code: "9"}}}, {Name: "Cy", Age: 41}}
+	others := []Worker{{Name: "Bob", Bills: []Bill{{Amount: 0.333333333333333, Code: "9"}}}, {Name: "Cy", Age: 41}}
 	show("create in batches", db.CreateInBatches(&others, 10).Error, &others[0].Age, &others[1].ID)
+	trial := db.Begin()
+	show("float with 16 places", trial.Create(&Bill{ID: 999, WorkerID: ann.ID, Amount: 1.0 / 3, Code: "10"}).Error)
+	trial.Rollback()
 	var one, joined Worker
 	show("preload", db.Preload(clause.Associations).First(&one, ann.ID).Error, &one.Firm, &one.Notes, &one.Born)
 	show("join", db.Joins("Firm").Take(&joined, "workers.name = ?", "Ann").Error, &joined.Firm)
