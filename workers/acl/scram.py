@@ -61,15 +61,15 @@ DECOY = Verifier(bytes(SALT_BYTES), bytes(32), bytes(32))
 
 def verifiers_of(passwords: Iterable[str]) -> list[Verifier]:
     """Those that stored passwords have, with the newest last."""
-    found = list[Verifier]()
+    verifiers = list[Verifier]()
     for parts in (stored.split("$") for stored in passwords):
         try:
             data = base64.b64decode(parts[4] + "==") if len(parts) == 6 else b""
         except binascii.Error:
             continue
         if len(data) == LAYOUT.size and data.startswith(MAGIC):
-            found.append(Verifier(*LAYOUT.unpack(data)[1:]))
-    return found
+            verifiers.append(Verifier(*LAYOUT.unpack(data)[1:]))
+    return verifiers
 
 
 def salt_of_user(passwords: Iterable[str], context: bytes) -> bytes:

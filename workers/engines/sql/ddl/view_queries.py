@@ -141,13 +141,13 @@ def result_columns(
         raise SqlError("42601", "more column names are specified than the query has columns")
     targets, sources = query.fields.get("targetList", []), _sources(query, query.fields, tables) or []
     origins = [_origin(one["ResTarget"]["val"], sources) for one in targets] if len(targets) == len(schema) else []
-    columns, given = list[Column](), schema.names
+    columns, query_names = list[Column](), schema.names
     if "valuesLists" in query.fields:
-        given = [f"column{number}" for number in range(1, len(schema) + 1)]
-    for position, (name, field) in enumerate(zip([*names, *given[len(names) :]], schema, strict=True)):
-        found = (origins[position] if origins else None) or _column_of_field(field, NUMERIC_SCALE * is_writable)
-        kept = {part: getattr(found, part) for part in ("chars_max", "enum", "is_varchar", "precision", "wide_size")}
-        columns.append(structs.replace(Column(name, found.type, name), **kept))
+        query_names = [f"column{number}" for number in range(1, len(schema) + 1)]
+    for position, (name, field) in enumerate(zip([*names, *query_names[len(names) :]], schema, strict=True)):
+        origin = (origins[position] if origins else None) or _column_of_field(field, NUMERIC_SCALE * is_writable)
+        kept = {part: getattr(origin, part) for part in ("chars_max", "enum", "is_varchar", "precision", "wide_size")}
+        columns.append(structs.replace(Column(name, origin.type, name), **kept))
     return columns
 
 
@@ -169,8 +169,8 @@ def _column_of_field(field: pa.Field, scale_min: int) -> Column:
         return Column("", CHAR, "", chars_max=int(declared.removeprefix(CHAR) or 0))
     if pa.types.is_decimal(kind):
         return Column("", f"DECIMAL({DIGITS_MAX},{max(kind.scale, scale_min)})", "")
-    found = types.postgres_type_for_arrow(kind)
-    return Column("", {types.NUMERIC: "DECIMAL(38,0)", types.OID: "BIGINT"}.get(found, found.duck), "")
+    postgres_type = types.postgres_type_for_arrow(kind)
+    return Column("", {types.NUMERIC: "DECIMAL(38,0)", types.OID: "BIGINT"}.get(postgres_type, postgres_type.duck), "")
 
 
 def check_replacement(old: Table, new: Table, tables: Tables) -> None:

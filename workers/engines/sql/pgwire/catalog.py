@@ -66,11 +66,11 @@ class CatalogCache:
         path = [name for name in settings.search_path if name == PUBLIC or schema_entry_name(name) in tables]
         qualifies = PUBLIC in path and PUBLIC not in settings.get("search_path").lower()
         key = *path, qualifies, tuple((name, schema.serialize().to_pybytes()) for name, schema in tables.items())
-        found = self._made.pop(key, None) or Catalog(tables, path, qualifies)
-        self._made[key] = found
+        catalog = self._made.pop(key, None) or Catalog(tables, path, qualifies)
+        self._made[key] = catalog
         if len(self._made) > CATALOGS_MAX:
             self._made.popitem(last=False)
-        return CatalogView(found, user, database, settings)
+        return CatalogView(catalog, user, database, settings)
 
 
 class Catalog:

@@ -45,8 +45,8 @@ class PortBackend:
     async def log_in(
         self, user: str, database: str, password: str | ScramExchange | None, connection: Connection
     ) -> Dispatcher | ScramExchange | None:
-        given = password.proof if isinstance(password, ScramExchange) else password
-        request = Authenticate(user, given, connection.client_host, connection.is_local, database)
+        credential = password.proof if isinstance(password, ScramExchange) else password
+        request = Authenticate(user, credential, connection.client_host, connection.is_local, database)
         try:
             result: AuthResult = await self._link.call(request, AuthResult)
         except Refused as error:

@@ -147,8 +147,8 @@ class WritePlan:
         """Those that get their default in some row. A query is taken to fill all columns that it could."""
         listed = insert.columns or self._table.column_names
         by_column = zip(listed, zip(*insert.values, strict=False), strict=False)
-        given = listed if insert.query else [name for name, values in by_column if DEFAULT not in values]
-        return {*self._table.column_names} - {*given}
+        filled = listed if insert.query else [name for name, values in by_column if DEFAULT not in values]
+        return {*self._table.column_names} - {*filled}
 
 
 async def first_served[R](plan: StatementPlan, read: Callable[[Search], Awaitable[R]]) -> tuple[Search, R]:

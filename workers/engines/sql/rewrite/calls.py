@@ -244,8 +244,8 @@ class CallRewriter:
     def _cast_with_length(self, cast: Node, name: str, element: Node) -> Node | None:
         """A cast to a bit string, to name, to "char" or to an array of texts, whose length duckdb would ignore."""
         value, is_array = cast["child"], element is not cast["type_expr"]
-        given = "".join(one.get("literal", {}).get("text", "") for one in element["children"])
-        length = given or ("1" if name in ("char", "name") else "")
+        declared_length = "".join(one.get("literal", {}).get("text", "") for one in element["children"])
+        length = declared_length or ("1" if name in ("char", "name") else "")
         if name not in CUT_TYPES or not length.isdecimal():
             return None
         if not 0 < int(length) <= CHARS_MAX:

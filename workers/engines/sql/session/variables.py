@@ -53,8 +53,8 @@ Scope = ChainMap[str, Variable]
 
 
 def type_title(kind: pa.DataType) -> str:
-    found = types.postgres_type_for_arrow(kind)
-    return TITLES.get(found, found.title) + "[]" * (types.is_list(kind) and not types.is_nested(kind))
+    postgres_type = types.postgres_type_for_arrow(kind)
+    return TITLES.get(postgres_type, postgres_type.title) + "[]" * (types.is_list(kind) and not types.is_nested(kind))
 
 
 def row_values(rows: pa.Table, position: int) -> list[Value]:
