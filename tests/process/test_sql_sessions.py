@@ -251,15 +251,6 @@ def test_sizes_are_those_of_the_keys(cluster, connect):
     assert rows(session, "SELECT pg_database_size(current_database())") == whole
 
 
-def test_a_listing_names_the_node_that_it_lacks(cluster, connect):
-    """It comes last, because the node stays down."""
-    session = connect(1)
-    notices = notices_of(session)
-    cluster.signal(3, signal.SIGTERM)
-    assert (pid(session),) in rows(session, "SELECT pid FROM pg_stat_activity")
-    assert "node 3 does not answer" in notices[0]
-
-
 def test_every_node_knows_a_new_name_once_it_is_acknowledged(cluster):
     with psycopg.connect(url(cluster, 1), autocommit=True) as first:
         first.execute("CREATE DATABASE tenants")
@@ -276,3 +267,12 @@ def test_every_node_knows_a_new_name_once_it_is_acknowledged(cluster):
                 )
                 assert rows(reader, "SELECT name FROM names WHERE name = 'own'") == [("own",)]
         first.execute("DROP DATABASE tenants")
+
+
+def test_a_listing_names_the_node_that_it_lacks(cluster, connect):
+    """It comes last, because the node stays down."""
+    session = connect(1)
+    notices = notices_of(session)
+    cluster.signal(3, signal.SIGTERM)
+    assert (pid(session),) in rows(session, "SELECT pid FROM pg_stat_activity")
+    assert "node 3 does not answer" in notices[0]
