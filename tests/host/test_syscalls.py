@@ -30,6 +30,6 @@ def test_a_process_descriptor_reports_the_end():
         syscalls.pidfd_open(child.pid)
 
 
-def test_the_node_does_not_use_pythons_own():
-    sources = [path for package in ("nodedb_node", "workers") for path in (ROOT / package).rglob("*.py")]
+def test_the_node_and_its_tools_do_not_use_pythons_own():
+    sources = [path for package in ("nodedb_node", "workers", "tools") for path in (ROOT / package).rglob("*.py")]
     assert [path for path in sources if re.search(r"\bos\.(memfd_create|pidfd_open|MFD_)", path.read_text())] == []

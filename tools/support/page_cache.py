@@ -14,6 +14,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from nodedb_node.host import syscalls
 from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.system import read_text
 
@@ -92,7 +93,7 @@ def _unmap(pid: int, path: Path, ranges: Sequence[tuple[int, int]]) -> None:
     for line in (read_text(f"/proc/{pid}/maps") or "").splitlines():
         if not line.endswith(name):
             continue
-        address, process = int(line.partition("-")[0], 16), os.pidfd_open(pid)
+        address, process = int(line.partition("-")[0], 16), syscalls.pidfd_open(pid)
         try:
             for at, size in ranges:
                 vector = (ctypes.c_size_t * 2)(address + at, size)

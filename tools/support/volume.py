@@ -22,6 +22,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from nodedb_node.host import syscalls
 from tools.support import volume_server
 from tools.support.volume_server import COSTS, COUNTS, REQUEST_BYTES_MAX
 
@@ -91,7 +92,7 @@ class LimitedVolume(ExitStack):
         image = self.path.with_name(f"{self.path.name}.image")
         image.touch()
         self.callback(image.unlink)
-        with open("/dev/fuse", "r+b", buffering=0) as fuse, open(os.memfd_create("figures"), "r+b") as figures:
+        with open("/dev/fuse", "r+b", buffering=0) as fuse, open(syscalls.memfd_create("figures"), "r+b") as figures:
             figures.truncate(COSTS.size + COUNTS.size)
             self._figures = mmap.mmap(figures.fileno(), 0)
             fds = fuse.fileno(), figures.fileno()

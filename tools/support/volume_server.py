@@ -18,6 +18,8 @@ import time
 from collections import deque
 from contextlib import suppress
 
+from nodedb_node.host import syscalls
+
 COSTS = struct.Struct("3d")  # at the start of the shared figures: seconds per request, per byte, and of latency
 COUNTS = struct.Struct("4Q")  # after them: writes, bytes written, reads, bytes read
 REQUEST_BYTES_MAX = 256 << 10
@@ -98,7 +100,7 @@ def write_back_steadily(data: int) -> None:
 
 def main() -> None:
     fuse, figures, size = map(int, sys.argv[1:4])
-    data = os.open(sys.argv[4], os.O_TMPFILE | os.O_RDWR, 0o600) if sys.argv[4:] else os.memfd_create("volume")
+    data = os.open(sys.argv[4], os.O_TMPFILE | os.O_RDWR, 0o600) if sys.argv[4:] else syscalls.memfd_create("volume")
     if sys.argv[4:]:
         threading.Thread(target=write_back_steadily, args=(data,), daemon=True).start()
     try:
