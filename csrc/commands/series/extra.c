@@ -123,7 +123,8 @@ void series_extra_write(nd_reply *to, series_meta *meta, const series_extra *x)
     for (uint32_t i = 0; i < x->n_rules; i++) {
         nd_reply_raw(to, &x->rules[i].bucket_ms, 8);
         nd_reply_raw(to, &x->rules[i].align_ms, 8);
-        nd_reply_raw(to, &(uint8_t){x->rules[i].kind | (x->rules[i].start_ms ? HAS_START : 0)}, 1);
+        const uint8_t kind = x->rules[i].kind | (x->rules[i].start_ms ? HAS_START : 0);
+        nd_reply_raw(to, &kind, 1);
         if (x->rules[i].start_ms)
             nd_reply_raw(to, &x->rules[i].start_ms, 8);
         put_text(to, &x->rules[i].to);
