@@ -46,6 +46,8 @@ BUILDS = not {"sdist", "egg_info", "dist_info", "--version"} & set(sys.argv)  # 
 
 if BUILDS:
     setup_headers.require(*setup_headers.REQUIRED)
+    if not setup_headers.found("stdckdint.h"):
+        sys.exit("nodedb-node is written in C23, for which this compiler is too old: install GCC 16")
 modules = ["csrc/build_native.py:ffi"]
 if BUILDS and setup_headers.found("ngtcp2/ngtcp2_crypto_gnutls.h"):
     modules.append("csrc/build_quic.py:ffi")
